@@ -25,7 +25,7 @@ from ._pages import Pages
 from ._pools import Member
 from ._reuse import Reuse
 from ._session import Grant, PendingAcquire, Reply
-from ._timing import SILENCE_DEFAULT, Seconds, Timing, clock, seconds
+from ._timing import DAY, SILENCE_DEFAULT, Seconds, Timing, clock, seconds
 
 #: Held locks, by `id()`.
 _Holds = Dict[int, "weakref.ref[BaseHeld]"]
@@ -120,7 +120,8 @@ class BaseClient:
         stop_within: how many seconds the program needs to stop its work after that. Default: up to
             10, as fits the daemon.
         """
-        connect_timeout = seconds(connect_timeout)
+        # A socket's timeout cannot be as long as math.inf or sys.maxsize.
+        connect_timeout = min(seconds(connect_timeout), DAY)
         silence_max = seconds(silence_max)
         stop_within = seconds(stop_within)
         timing = Timing(silence_max=silence_max, heartbeat=silence_max / 4)

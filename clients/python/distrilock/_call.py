@@ -7,10 +7,11 @@ from __future__ import annotations
 import copy
 import math
 import time
+import weakref
 from concurrent.futures import Future
-from typing import Any, Callable, Generator, List, Optional
+from typing import Any, Callable, Dict, Generator, List, Optional
 
-from . import _job, _nesting
+from . import _job, _nesting, _threads
 from ._params import AcquireParams, Wait
 from ._base import BaseClient, BaseHeld
 from ._errors import BusyError, ConnectError, DeadlockError, DisconnectedError, LockTimeoutError
@@ -38,6 +39,9 @@ PAUSE_MIN, PAUSE_MAX = 0.02, 0.5
 #: A cycle that lasts for this many seconds is reported, unless its holders are known to go on.
 CYCLE_MAX = 10.0
 
+#: The calls of tasks that are under way, by `id()`.
+task_calls: Dict[int, weakref.ref[Call]] = {}
+
 
 def until(future: Future[Any], end: float) -> Steps:
     """Waits for an outcome until a time of the monotonic clock. A step may be cut short."""
@@ -52,6 +56,10 @@ class Call:
     may_be_stale = False
     #: The call of this thread that stands still until this one has returned.
     interrupted: Optional[Call] = None
+    #: The event loop of its task.
+    loop: object = None
+    #: Its connection while that is being made. The acquire may be sent with the hello.
+    connecting: Optional[Future[BaseClient]] = None
 
     def __init__(
         self,
@@ -101,7 +109,7 @@ class Call:
     def abandon(self) -> None:
         """Whatever interrupted the wait, no lock is left behind."""
         client, ticket = self.client, self._ticket
-        self.client = self._ticket = None
+        self.client = self._ticket = self.connecting = None
         if client and ticket:
             session = client._connection.session
             client._connection.post(lambda now: session.abandon(now, ticket))
@@ -212,8 +220,7 @@ class Call:
         is_late = ticket.pipelined_at > -math.inf and ticket.params.wait > self.left() + ANSWER_WITHIN
         if self.is_unlimited:
             yield from _nesting.detect_deadlock(client, ticket, self.is_task)
-            if self.interrupted:
-                yield from self.interrupted._refuse_if_granted(client, ticket)
+            yield from self._refuse_if_stalled_call_is_granted(client, ticket)
         yield from until(ticket.future, time.monotonic() + self.silence_allowed() + OVERDUE_AFTER)
         connection = client._connection
         while not ticket.future.done():
@@ -224,15 +231,35 @@ class Call:
             if (is_late or connection.received_bytes == received) and not ticket.future.done():
                 raise self.timeout(f"{client.server} does not answer")
 
-    def _refuse_if_granted(self, client: BaseClient, ticket: PendingAcquire) -> Steps:
-        """Raises DeadlockError once this call has what the call that interrupts it is waiting for."""
-        own = self._ticket
-        if not own or not self.client or self.client.place() != client.place():
-            return
-        while not own.future.done() and not ticket.future.done():
+    def stalled_calls(self) -> List[Call]:
+        """The calls that cannot return before this one, and so cannot release what they get. A
+        blocking call in an event loop stops all of its tasks."""
+        calls = [self.interrupted] if self.interrupted else []
+        # A call with `replace` may take the lock away from a task.
+        may_wait_for_tasks = task_calls and not self.is_task and not self.params.queueing.replace
+        if may_wait_for_tasks and not _threads.are_green() and (loop := _nesting.running_loop()):
+            calls += [call for each in task_calls.copy().values() if (call := each()) and call.loop is loop]
+        return [call for call in calls if set(call.params.names).intersection(self.params.names)]
+
+    def _refuse_if_stalled_call_is_granted(self, client: BaseClient, ticket: PendingAcquire) -> Steps:
+        """Raises DeadlockError once a stalled call has what this one is waiting for."""
+        stalled = self.stalled_calls()
+        while stalled and not ticket.future.done():
+            for call in stalled:
+                if grant := call._grant_at(client):
+                    _nesting.check_stalled(ticket, call.params, grant, call.is_task)
             yield ticket.future, _nesting.ASK_INTERVAL
-        if own.future.done() and not own.future.exception() and not own.future.result().lost:
-            _nesting.check_interrupted(ticket, self.params, own.future.result())
+
+    def _grant_at(self, other: BaseClient) -> Optional[Grant]:
+        """What this call has been granted by now, if it excludes the locks of that client."""
+        client, ticket = self.client, self._ticket
+        if self.connecting and self.connecting.done() and not self.connecting.exception():
+            client = self.connecting.result()
+            ticket = client._pipelined
+        if not client or not ticket or not ticket.future.done() or ticket.future.exception():
+            return None
+        grant = ticket.future.result()
+        return grant if client.place() == other.place() and not grant.lost else None
 
     def _is_waited_for(self, client: BaseClient, suspects: List[Grant]) -> Generator[Step, None, bool]:
         """Whether this call can be a part of a cycle. The daemon takes a connection for one thread

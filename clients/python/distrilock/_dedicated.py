@@ -155,7 +155,8 @@ class DedicatedCall:
                 return True
             self._is_outermost = True
             _thread_local.call = weakref.ref(self)
-        return self._call.is_unlimited and _nesting.is_nested(self._call.params, self._call.is_task)
+        call = self._call
+        return call.is_unlimited and (bool(call.stalled_calls()) or _nesting.is_nested(call.params, call.is_task))
 
     def _join(self, kind: str, priority: int = 0) -> Entry:
         self._leave()
@@ -275,8 +276,9 @@ class DedicatedCall:
         if not call.params.queueing.replace and not self._has_sequence:
             attempt.make_ticket = partial(call.make_ticket, is_try)
         try:
-            connecting = self._connect(attempt)
+            call.connecting = connecting = self._connect(attempt)
             yield from until(connecting, math.inf)
+            call.connecting = None
             return connecting.result()
         except ConnectError as error:
             # Otherwise each would take its full time, one after the other.

@@ -136,17 +136,23 @@ def _check_self_deadlock(client: BaseClient, ticket: PendingAcquire, is_task: bo
             return None
     who = "this program ends and" if is_last else "this thread"
     text = f"{who} holds the lock {wanted.name} already, and would wait for itself for ever"
-    if not is_task and _runs_event_loop():
+    if not is_task and running_loop():
         raise DeadlockError(f"{text}; acquire it only once, and in a coroutine use distrilock.aio", wanted.name)
     raise DeadlockError(f"{text}; acquire it only once, or limit the wait (wait=)", wanted.name)
 
 
-def check_interrupted(ticket: PendingAcquire, params: AcquireParams, grant: Grant) -> None:
-    """Raises DeadlockError if a grant is in the way whose call this one has interrupted. That call
-    cannot return before this one, so nobody can release its locks."""
+def check_stalled(ticket: PendingAcquire, params: AcquireParams, grant: Grant, is_task: bool) -> None:
+    """Raises DeadlockError if a grant is in the way whose call cannot return before this one, so
+    that nobody can release its locks. `is_task` says whether that call is a task's."""
     pairs = list(zip(params.wanted, grant.locks))
     for wanted in ticket.params.wanted:
         if _conflicts(wanted, pairs) and not ticket.future.done():
+            if is_task:
+                raise DeadlockError(
+                    f"the lock {wanted.name} was granted to a task of the event loop that this call blocks, "
+                    "so it would wait for ever; in a coroutine use distrilock.aio",
+                    wanted.name,
+                )
             raise DeadlockError(
                 f"the lock {wanted.name} was granted to the call that this signal handler or destructor has "
                 "interrupted, so it would wait for ever; set a flag here, and take the lock afterwards",
@@ -183,18 +189,18 @@ def _is_stalled(block: Optional[FrameType], is_task: bool) -> bool:
     """Whether a block of this thread stands still while this call waits. A blocking call in an event
     loop stops all of its coroutines."""
     is_coroutine = block is not None and bool(block.f_code.co_flags & inspect.CO_COROUTINE)
-    if is_coroutine and not is_task and _runs_event_loop() and not _threads.are_green():
+    if is_coroutine and not is_task and running_loop() and not _threads.are_green():
         return True
     return _is_on_stack(block)
 
 
-def _runs_event_loop() -> bool:
-    """Whether this thread runs a loop of asyncio. Importing that module would be slow."""
+def running_loop() -> object:
+    """The loop of asyncio that this thread runs, or None. Importing that module would be slow."""
     get_running_loop = getattr(sys.modules.get("asyncio"), "get_running_loop", None)
     try:
-        return bool(get_running_loop and get_running_loop())
+        return get_running_loop and get_running_loop()
     except RuntimeError:
-        return False
+        return None
 
 
 def _is_on_stack(block: Optional[FrameType]) -> bool:

@@ -15,7 +15,7 @@ from ._connection import Connection
 from ._errors import DisconnectedError
 from ._changes import Changes, ChangeBuffer
 from ._futures import Outcome
-from ._timing import Seconds, seconds
+from ._timing import DAY, Seconds, seconds
 
 
 class BaseWatch:
@@ -47,7 +47,8 @@ class BaseWatch:
                 changes, left = watched.take(), until - time.monotonic()
                 if changes is None and not left > 0:
                     return
-                yield changes or (waiter, None if left == math.inf else left)
+                within = None if left == math.inf else min(left, DAY)
+                yield changes or (waiter, within)
             finally:
                 watched.waiters.discard(waiter)
 

@@ -45,7 +45,7 @@ from . import _awaits, _futures, _holders, _io_thread, _keywords, _nesting, _sto
 from ._pages import Pages
 from ._params import AcquireParams, Claim, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld
-from ._call import Call
+from ._call import Call, task_calls
 from ._client import takes_precedence
 from ._connect import Attempt, Servers
 from ._connection import Connection
@@ -534,7 +534,9 @@ def _locking(
 
 async def _run(call: Call, steps: _nesting.Steps) -> Held:
     """Runs the steps of a call in this task."""
+    call.loop = _running_loop()
     try:
+        task_calls[id(call)] = weakref.ref(call)
         for future, within in steps:
             if not future.done():
                 await _wait(call.client._connection if call.client else None, future, within)
@@ -542,6 +544,8 @@ async def _run(call: Call, steps: _nesting.Steps) -> Held:
     except BaseException:
         call.abandon()
         raise
+    finally:
+        task_calls.pop(id(call), None)
 
 
 def _connecting(options: Dict[str, Any], attempt: Attempt) -> Future[BaseClient]:

@@ -205,6 +205,14 @@ def _number(name: str, value: object) -> float:
     return float(value)
 
 
+def _timeout(value: float) -> float:
+    """An integer that is too large for a float means no limit."""
+    try:
+        return float(value)
+    except OverflowError:
+        return math.inf
+
+
 def _interval(value: Optional[float]) -> float:
     """A `poll_interval`. Unlike filelock, this class needs none."""
     return math.inf if value is None or value == math.inf else _number("poll_interval", value)
@@ -278,7 +286,7 @@ class BaseFileLock(ReleasedByBlock, contextlib.ContextDecorator, metaclass=_Sing
         self._options: Dict[str, Any] = {"note": self._lock_file, **options}
         self._shared_state: _State = _ThreadState() if thread_local else _State()
         self._creator = thread_token()
-        self._settings = {"timeout": float(timeout), "blocking": blocking, "poll_interval": _interval(poll_interval)}
+        self._settings = {"timeout": _timeout(timeout), "blocking": blocking, "poll_interval": _interval(poll_interval)}
 
     def _setting(self, name: str) -> Any:
         return self._state.settings.get(name, self._settings[name])
@@ -310,7 +318,7 @@ class BaseFileLock(ReleasedByBlock, contextlib.ContextDecorator, metaclass=_Sing
 
     @timeout.setter
     def timeout(self, value: float) -> None:
-        self._set("timeout", float(value))
+        self._set("timeout", _timeout(value))
 
     @property
     def blocking(self) -> bool:
@@ -394,7 +402,7 @@ class BaseFileLock(ReleasedByBlock, contextlib.ContextDecorator, metaclass=_Sing
             warn("use poll_interval instead of poll_intervall", DeprecationWarning)
             poll_interval = poll_intervall
         state, began = self._state, time.monotonic()
-        timeout = self.timeout if timeout is None else timeout
+        timeout = self.timeout if timeout is None else _timeout(timeout)
         wait = None if timeout < 0 else timeout
         if not (self.blocking if blocking is None else blocking):
             wait = 0

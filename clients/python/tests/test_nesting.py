@@ -74,6 +74,30 @@ class NestingTest(unittest.TestCase):
         )
         self.assertRegex(ended.stderr, "DeadlockError: this thread holds the lock c already.*distrilock.aio")
 
+    def test_a_blocking_call_stops_the_task_that_is_granted_it(self) -> None:
+        """The task has asked first, with its hello or over a connection that it had before, and
+        cannot go on. A thread waits in between. Both get the lock after the refusal."""
+
+        async def job(opening: aio.Opening[aio.Held]) -> None:
+            async with opening:
+                pass
+
+        async def main(holder: Client, is_connected: bool) -> None:
+            async with aio.connect() as client:
+                held = holder.lock("w")
+                task = asyncio.create_task(job(client.lock("w") if is_connected else aio.lock("w", note="new")))
+                await asyncio.sleep(0)
+                eventually("the task waits", lambda: holder.peek("w")["waiters"] == 1)
+                thread = asyncio.get_running_loop().run_in_executor(None, lambda: distrilock.lock("w").release())
+                eventually("the thread waits", lambda: holder.peek("w")["waiters"] == 2)
+                held.release()
+                self.assertRaisesRegex(DeadlockError, "granted to a task", distrilock.lock, "w")
+                await asyncio.gather(task, thread)
+
+        with Client() as holder:
+            for is_connected in False, True:
+                asyncio.run(main(holder, is_connected))
+
     def test_a_fork_enters_its_parents_lock(self) -> None:
         """So does python-daemon with its `pidfile`. The block must not run."""
         ended = self.run_python(

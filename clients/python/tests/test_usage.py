@@ -109,6 +109,9 @@ MISTAKES: List[Tuple[str, str]] = [
         "^$",
     ),
     ("import sys\nlock('a', wait=sys.maxsize).release()", "^$"),
+    ("from distrilock import Client\nwith Client() as client, client.watch() as watch: watch.next(1e30)", "^$"),
+    ("from distrilock import Client\nClient(connect_timeout=float('inf')).close()", "^$"),
+    ("from distrilock.filelock import FileLock\nwith FileLock('a', 10**400).acquire(10**400): pass", "^$"),
     ("held = lock('a'); held.release(); assert held.wait_lost(float('inf')) is None", "^$"),
     (
         (
