@@ -318,6 +318,30 @@ fn a_member_is_kicked() {
     eventually("it is told", || b.err().contains("it hangs"));
 }
 
+/// One member is held here, and another through a daemon that does not show it.
+#[test]
+fn a_kick_does_not_call_a_member_free_whose_holder_is_not_shown() {
+    let place = Administered::over(None);
+    assert_eq!(place.says(&["pool", "set", "rig", "a", "b", "c"]).0, 0);
+    let hidden = Daemon::setup().directory(place.daemon.directory()).flag("--open", "--no-board").start();
+    let _jobs = [(place.socket.clone(), "a"), (hidden.tcp(), "b")].map(|(server, member)| {
+        let words = ["run", "--pool", "rig", "--member", member, "sh", "-c", "echo held; exec sleep 1001"];
+        let running = Running::start(command(&server, &words));
+        running.says("held");
+        running
+    });
+    for (member, status, text) in [("b", 65, "may be held through another daemon"), ("c", 1, "nobody holds")] {
+        let (code, said) = place.says(&["kick", "rig", member, "--reason", "it hangs"]);
+        assert!(code == status && said.contains(text), "{member}: {code} {said}");
+    }
+}
+
+#[test]
+fn a_reason_with_a_tab_is_refused_for_its_tab() {
+    let (code, said) = Administered::over(None).says(&["pause", "x", "--reason", "a\tb"]);
+    assert!(code == 64 && said.contains("without tabs"), "{code} {said}");
+}
+
 /// A run that a reservation allows waits for the holder, and is not told of a pause.
 #[test]
 fn a_reservation_does_not_stop_its_owner() {

@@ -12,7 +12,7 @@ use super::paths::patterns_of;
 use super::values::ValueError;
 use crate::base::date_time::{self, Direction};
 use crate::base::human_values;
-use distrilock_client::{ChangeError, TEXT_PREFIX};
+use distrilock_client::TEXT_PREFIX;
 use distrilock_protocol::limits::{PAUSE_REASON_BYTES_MAX, POOL_SIZE_MAX};
 use distrilock_protocol::v1::is_pattern;
 
@@ -205,8 +205,14 @@ fn name_or_pattern(text: &str) -> Result<NameOrPattern, TargetError> {
     Ok(NameOrPattern { typed: text.to_owned(), keys })
 }
 
-fn reason(text: &str) -> Result<String, ChangeError> {
-    text_of_at_most(text, PAUSE_REASON_BYTES_MAX).filter(|text| !text.trim().is_empty()).ok_or(ChangeError::Reason)
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "a pause needs a reason of at most {PAUSE_REASON_BYTES_MAX} bytes, without tabs, newlines or other control characters"
+)]
+struct ReasonError;
+
+fn reason(text: &str) -> Result<String, ReasonError> {
+    text_of_at_most(text, PAUSE_REASON_BYTES_MAX).filter(|text| !text.trim().is_empty()).ok_or(ReasonError)
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -41,7 +41,7 @@ use crate::cli::text::output::{self, escaped, message, print};
 use crate::cli::text::sessions;
 use crate::cli::text::{delay, restrictions};
 use crate::explain::LockView;
-use crate::pool_rules::moved_member::{former_pool, is_namesake_pause};
+use crate::pool_rules::moved_member::{excepted_hosts, former_pool, is_namesake_pause};
 use distrilock_client::shell;
 use distrilock_client::{Client, DelayWord, ErrorWord, KickOutcome, ModeWord, RequestError, Server, SessionInfo};
 use distrilock_protocol::name::LockName;
@@ -143,10 +143,11 @@ async fn kick_member(
         }
     }
     let peeked = peek_everywhere(client, pool).await.map_err(CommandError::request(client))?;
-    Err(member_not_kicked(&LockDetails::of(client, peeked).await, pool, member, options).into())
+    Err(member_not_kicked(client, &LockDetails::of(client, peeked).await, pool, member, options).await.into())
 }
 
-fn member_not_kicked(
+async fn member_not_kicked(
+    client: &Client,
     LockDetails { lock, own: settings, .. }: &LockDetails,
     pool: &LockName,
     member: &str,
@@ -186,12 +187,23 @@ fn member_not_kicked(
     if is_in_use || has_unnamed_members_in_use || is_locked_by_unknown {
         return KickError::Unshown(what);
     }
+    // The lock file also knows a holder that its daemon shows late or never. A daemon up to 0.7
+    // cannot ask it.
+    if lock.is_locked()
+        && let Ok(locked) = client.members_in_use(pool.as_str(), &[member]).await
+        && !locked.is_empty()
+    {
+        return KickError::Unshown(what);
+    }
     // A namesake may be another device, whose job must not be ended for this one.
     let pauses = settings.iter().flat_map(|settings| &settings.pauses);
     let mut pauses = pauses.filter(|pause| pause.member.as_deref() == Some(member) && !is_namesake_pause(pause));
-    if let Some(former) = pauses.find_map(former_pool) {
+    if let Some((pause, former)) = pauses.find_map(|pause| Some((pause, former_pool(pause)?))) {
+        // A name such as `gpu1` is the job's device only on the job's host.
+        let hosts = pause.allow.iter().find_map(|identity| excepted_hosts(identity));
+        let on_hosts = hosts.map(|hosts| format!(" on {hosts}")).unwrap_or_default();
         return KickError::Nobody(format!(
-            "nobody holds {what}, but a job may still have it from {}; to end that job: {DISTRILOCK} kick {}",
+            "nobody holds {what}, but a job{on_hosts} may still have it from {}; to end that job: {DISTRILOCK} kick {}",
             shown(former),
             arguments(&[&as_argument(former), member], options)
         ));
