@@ -42,7 +42,7 @@ class Message(Enum):
     WRONG_CLOCK = "the host's clock is wrong"
     ENDS_MONITORING = "the run ends the job's monitoring"
     KEY_IS_A_UNIT = "the key is the name of a period"
-    NO_SUCCESS = "only successes count, and the run that served has failed"
+    NO_SUCCESS = "a backfill, or a run that counts only successes, is skipped after a failure"
     OTHER_PERIOD = "a run with another period has served"
     FAILED = "the run that served has failed"
 
@@ -260,9 +260,17 @@ class Model:
             Message.KEY_IS_A_UNIT: run.key in UNITS,
             Message.ENDS_MONITORING: has_run and self.ends_monitoring(run),
             Message.FAILED: has_failed,
-            Message.NO_SUCCESS: run.counts is not Counts.FROM_START and has_failed,
+            Message.NO_SUCCESS: self.expects_to_follow_failure(run, has_failed) and has_failed,
             Message.OTHER_PERIOD: not has_run and self.is_skipped_for_other_period(run),
         }
+
+    def expects_to_follow_failure(self, run: Run, has_failed: Answer) -> bool:
+        """Rule 7. It counts only successes, or states a key after a run that has stated none."""
+        if run.counts is not Counts.FROM_START:
+            return True
+        earlier = [start.run for start in self.starts(run) if start.has_run]
+        causes = earlier[-1:] if has_failed is True else earlier
+        return run.key is not None and any(cause.key is None for cause in causes)
 
     def has_serving_run_failed(self, run: Run) -> Answer:
         """Rule 7. Only the outcome of the latest run is known."""

@@ -144,6 +144,18 @@ fn a_skip_after_a_failure_says_so() {
 }
 
 #[test]
+fn a_backfill_for_a_failed_night_says_that_it_is_skipped() {
+    let mut site = Site::new();
+    assert_eq!(site.run(22, 0, "run --once-per day job false").code(), 1);
+    assert!(!site.runs(23, "--once-per day"));
+    let skipped = site.run(33, 0, "run --once-for 2027-01-01 --late-after 26h job echo ran");
+    assert_eq!((skipped.code(), skipped.out.as_str()), (0, ""));
+    assert!(skipped.err.contains("failed with status 1; to run it again, add --force"), "{}", skipped.err);
+    assert!(site.runs(33, "--once-for 2027-01-01 --late-after 26h --force"));
+    assert!(site.runs(46, "--once-per day"));
+}
+
+#[test]
 fn a_run_that_ends_the_monitoring_says_so() {
     let daemon = Daemon::start();
     output(&daemon, "run --once-for a --late-after 1d job true");

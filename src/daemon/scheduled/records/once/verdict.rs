@@ -49,13 +49,19 @@ impl OnceCall {
             let message = self.skip_message(why, failure);
             reply.failed = failure.is_some();
             reply.notices = self.notices(files);
-            // Its user expects that only a success makes this run needless.
-            if reply.failed && (self.request.run.success || self.request.run.join) {
+            if reply.failed && self.expects_to_follow_failure(files) {
                 reply.notices.push(message.clone());
             }
             reply.message = Some(message);
         }
         reply
+    }
+
+    /// Whether this run's user expects that only a success makes it needless. That includes a run
+    /// that states the date of a calendar job, since it is meant to make up for that night.
+    fn expects_to_follow_failure(&self, files: &RunFiles) -> bool {
+        let is_backfill = matches!(self.serves, Serves::Key(_)) && files.end_file().period_ms != FOREVER_MS;
+        self.request.run.success || self.request.run.join || is_backfill
     }
 
     /// Whether the name's latest run may be doing, or may have done, this run's work.
