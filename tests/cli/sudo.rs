@@ -223,3 +223,25 @@ fn a_descriptor_does_not_cross_to_another_user() {
         running.says(reason);
     }
 }
+
+/// A background request behind sudo is a job of its own. Any other step behind it is the script's.
+#[test]
+#[ignore = "needs root and sudo"]
+fn a_request_behind_sudo_does_not_keep_the_scripts_lock() {
+    for setting in SETTINGS {
+        for (step, keeps) in [("$D $S run y ./job", false), ("./job", true)] {
+            let place = Place::new(setting);
+            let running = place.start(&format!(
+                "sh -c '$D $S lock --until-exit x || exit; sudo {step} & until [ -e works ]; do sleep 0.02; done'"
+            ));
+            assert_eq!(place.status(&running), "0", "{}", running.out());
+            let wait_ms = if keeps { 300 } else { 40_000 };
+            let request = json!({"op": "acquire", "lock": "x", "wait_ms": wait_ms});
+            let asked = V1::connect(&place.daemon.tcp()).request(request);
+            assert_eq!(asked["ok"], !keeps, "{setting}, {step}: {asked}");
+            assert!(place.has("works"), "{setting}, {step}: the job has ended, so this shows nothing");
+            fs::write(place.folder.path().join("cue"), "").expect("it is our folder");
+            eventually("the job ends", || !place.has("works"));
+        }
+    }
+}
