@@ -47,6 +47,7 @@ pub(crate) use rules::{Demand, Picked, RIGHTS, Right, Rules};
 pub use token::TokenHash;
 
 use crate::base::host::host_name;
+use crate::base::links;
 use crate::base::sync::locked;
 use crate::limits::ACCESS_BYTES_MAX;
 use crate::settings::Settings;
@@ -129,9 +130,9 @@ impl Access {
     /// # Errors
     /// As for [`open`](Self::open).
     pub(crate) fn reload(&self) -> Result<bool, AccessError> {
-        // A link without a target counts as a file, and so does one that cannot be checked: reading
-        // it reports the error.
-        let is_there = || self.path.is_symlink() || std::fs::exists(&self.path).unwrap_or(true);
+        // A file behind a link without a target counts as there, and so does one that cannot be
+        // checked: reading it reports the error.
+        let is_there = || links::is_dangling(&self.path) || std::fs::exists(&self.path).unwrap_or(true);
         // Only the default file may be absent, and only if no rules were ever read. Deleting it
         // later is an error, so the old rules stay in force.
         if !self.is_named && !self.has_rules() && !is_there() {
@@ -522,6 +523,8 @@ mod tests {
         let access = Access { path: folder.path().join("access.toml"), ..Access::without_rules() };
         std::os::unix::fs::symlink("missing", &access.path).unwrap();
         assert!(matches!(access.reload(), Err(AccessError::Read { .. })));
+        let below_link = Access { path: access.path.join("access.toml"), ..Access::without_rules() };
+        assert!(matches!(below_link.reload(), Err(AccessError::Read { .. })));
     }
 
     /// One user has one quota, before and after its name is known. So has an IPv4 address, however

@@ -7,7 +7,7 @@
 //! | sharing CPU time and memory fairly | [`budget`], [`duty_cycle`], [`time_slice`] |
 //! | parsing what people write | [`human_values`], [`date_time`], [`origin`], [`near_miss`] |
 //! | matching and checking text | [`wildcard`], [`name_pattern`], [`checksum`] |
-//! | this host, and its resources | [`host`], [`shortage`] |
+//! | this host, and its resources | [`host`], [`links`], [`shortage`] |
 //! | switches for tests | [`omit`], [`timeout_scale`] |
 
 pub(crate) mod budget;
@@ -18,6 +18,7 @@ pub(crate) mod date_time;
 pub(crate) mod duty_cycle;
 pub(crate) mod host;
 pub(crate) mod human_values;
+pub(crate) mod links;
 pub(crate) mod name_pattern;
 pub(crate) mod near_miss;
 pub(crate) mod omit;

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use libsystemd::credentials::CredentialsLoader;
 
 use super::error::TlsError;
+use crate::base::links;
 use crate::settings::{ClientCertificates, Settings};
 
 /// Where they are if neither the command line nor systemd says so.
@@ -99,7 +100,11 @@ impl TlsPaths {
             && let Some(ClientAuthorities { file: authorities, .. }) = &self.clients
         {
             let name = if authorities.ends_with("tls-client-ca") { "tls-client-crl" } else { "crl.pem" };
-            self.revoked = Some(authorities.with_file_name(name)).filter(|path| is_there(path));
+            let lists = authorities.with_file_name(name);
+            // A link may be made before the first revocation, but not into a missing directory.
+            if is_there(&lists) || links::leads_to_missing_directory(&lists) {
+                self.revoked = Some(lists);
+            }
         }
     }
 
@@ -120,7 +125,6 @@ fn is_there(path: &Path) -> bool {
 }
 
 /// A link to the authorities counts even without its target, or clients would need no certificate.
-/// That does not hold for `crl.pem`, to which a link may be made before the first revocation.
 fn is_meant(authorities: &Path) -> bool {
     authorities.is_symlink() || is_there(authorities)
 }
@@ -130,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_to_missing_authorities_still_demands_certificates() {
+    fn links_to_missing_files_admit_no_more_clients() {
         let directory = tempfile::tempdir().unwrap();
         let file = |name: &str| directory.path().join(name);
         let mut paths = TlsPaths {
@@ -146,5 +150,13 @@ mod tests {
         paths.find_added_files();
         let required = ClientAuthorities { file: file("ca.pem"), demand: ClientCertificates::Required };
         assert_eq!(paths.clients, Some(required));
+
+        std::os::unix::fs::symlink("away/crl.pem", file("crl.pem")).unwrap();
+        let mut early = paths.clone();
+        paths.find_added_files();
+        assert_eq!(paths.revoked, Some(file("crl.pem")));
+        std::fs::create_dir(file("away")).unwrap();
+        early.find_added_files();
+        assert_eq!(early.revoked, None);
     }
 }

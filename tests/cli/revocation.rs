@@ -109,6 +109,84 @@ fn retire_keeps_a_link_to_a_missing_list() {
     assert!(link.is_symlink());
 }
 
+/// Runs `distrilock` in a directory. Returns its status and its stderr.
+fn distrilock(directory: &Path, words: &str) -> (i32, String) {
+    let mut command = Command::new(DISTRILOCK);
+    command.args(words.split(' ')).current_dir(directory);
+    let run = ended(command);
+    (run.code(), run.err)
+}
+
+fn assert_target_is_missed(directory: &Path, words: &str) {
+    let (status, said) = distrilock(directory, words);
+    assert!(status == 71 && said.contains("link whose target is missing"), "{words}: {said}");
+}
+
+/// A link to the rules is made before the first token. Later their file system is not mounted.
+#[test]
+fn rules_behind_a_link_are_never_taken_for_none() {
+    const TOKEN: &str = "token x --daemon 127.0.0.1 --tls-dir a";
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let path = |name: &str| directory.join(name);
+    for words in ["ca a", "client a x", "client a y"] {
+        cert(directory, words);
+    }
+    std::os::unix::fs::symlink("../mount/rules", path("a/access.toml")).unwrap();
+    assert_target_is_missed(directory, TOKEN);
+    assert_target_is_missed(directory, "cert retire a x");
+
+    fs::create_dir(path("mount")).unwrap();
+    cert(directory, "retire a y");
+    assert_eq!(distrilock(directory, TOKEN).0, 0);
+    assert!(path("a/access.toml").is_symlink());
+
+    fs::rename(path("mount/rules"), path("away")).unwrap();
+    assert_target_is_missed(directory, TOKEN);
+    assert_target_is_missed(directory, "cert retire a x");
+    assert!(cert(directory, "list a").contains("tokens and rights are unknown"));
+
+    fs::rename(path("away"), path("mount/rules")).unwrap();
+    cert(directory, "retire a x");
+    assert!(fs::read_to_string(path("mount/rules")).unwrap().contains("x = []"));
+}
+
+/// Earlier revocations or earlier certificates are out of reach, and would stay valid.
+#[test]
+fn revoke_refuses_a_link_into_a_missing_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    for words in ["ca a", "client a x"] {
+        cert(directory.path(), words);
+    }
+    for file in ["a/crl.pem", "a/x.replaced"] {
+        let link = directory.path().join(file);
+        std::os::unix::fs::symlink("away/file", &link).unwrap();
+        assert_target_is_missed(directory.path(), "cert revoke a x");
+        fs::remove_file(link).unwrap();
+    }
+}
+
+/// The client's file was moved to its host, so only the copy under `clients` is left here.
+#[test]
+fn retire_revokes_a_certificate_that_was_moved_away() {
+    for has_renewed in [false, true] {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        cert(directory.path(), "client a x --daemon 127.0.0.1");
+        if has_renewed {
+            cert(directory.path(), "renew a");
+        }
+        fs::rename(path("a/x.pem"), path("moved")).unwrap();
+        cert(directory.path(), "retire a x");
+
+        fs::rename(path("moved"), path("a/x.pem")).unwrap();
+        let mut list = Command::new(DISTRILOCK);
+        list.args(["cert", "list", "a"]).current_dir(&directory);
+        let listed = ended(list).out;
+        assert!(listed.lines().any(|line| line.starts_with("cert:x") && line.contains("revoked")), "{listed}");
+    }
+}
+
 /// A daemon would admit the client in spite of an entry in our list.
 #[test]
 fn a_certificate_of_another_authority_is_not_reported_as_revoked() {

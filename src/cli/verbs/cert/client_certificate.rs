@@ -14,7 +14,7 @@ use rustls::pki_types::CertificateDer;
 
 use super::certificates::{params_of_signed, pem_of, read_certificate, read_certificates, sign};
 use super::error::CertError;
-use super::files::{directory_of_client, update_public, update_secret};
+use super::files::{check_is_in_reach, directory_of_client, update_public, update_secret};
 use super::public_key::PublicKey;
 use crate::cli::text::output::escaped;
 use crate::tls::{self, Validity};
@@ -74,10 +74,15 @@ fn params_of_client(name: &str) -> Result<CertificateParams, CertError> {
     Ok(params)
 }
 
+/// The copy of a client's certificate that `--daemon` has made. It is left if the other files have
+/// been moved to their host.
+pub(super) fn copy_for_host(directory: &Path, name: &str) -> PathBuf {
+    directory_of_client(directory, name).join("client.pem")
+}
+
 fn keep_replaced(directory: &Path, name: &str) -> Result<(), CertError> {
     let (certificate, _) = &files_of_client(directory, name)?;
-    // If the files have been moved to their host, the copy that `--daemon` has made is left.
-    let copy = directory_of_client(directory, name).join("client.pem");
+    let copy = copy_for_host(directory, name);
     let source = if certificate.exists() { certificate } else { &copy };
     let Some(previous) = previous_certificate(source)? else { return Ok(()) };
     let mut all = replaced_certificates(certificate)?;
@@ -109,6 +114,7 @@ pub(super) fn replaced_file(certificate: &Path) -> PathBuf {
 
 pub(super) fn replaced_certificates(certificate: &Path) -> Result<Vec<CertificateDer<'static>>, CertError> {
     let path = replaced_file(certificate);
+    check_is_in_reach(&path)?;
     if !path.exists() {
         return Ok(Vec::new());
     }

@@ -12,8 +12,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::certificates::read_certificate;
-use super::client_certificate::OTHER_FILES;
+use super::client_certificate::{OTHER_FILES, copy_for_host};
 use super::error::CertError;
+use super::files::CLIENTS;
 use super::inventory::names_in;
 use super::rules_file::RulesFile;
 use crate::cli::text::output::escaped;
@@ -41,6 +42,10 @@ impl<'a> ClientName<'a> {
     pub(super) fn certificates(self, directory: &Path) -> Result<Vec<String>, CertError> {
         let names = names_in(directory)?;
         let stems = names.iter().filter_map(|name| name.strip_suffix(".pem").or(name.strip_suffix(".replaced")));
+        // Other users than the directory's owner cannot list the hosts.
+        let mut hosts = names_in(&directory.join(CLIENTS)).unwrap_or_default();
+        hosts.retain(|host| read_certificate(&copy_for_host(directory, host)).is_ok());
+        let stems = stems.chain(hosts.iter().map(String::as_str));
         let mut found = Vec::new();
         for stem in stems.filter(|stem| !OTHER_FILES.contains(stem)).collect::<BTreeSet<_>>() {
             let certificate = read_certificate(&directory.join(format!("{stem}.pem"))).ok();

@@ -36,6 +36,8 @@ pub(super) enum CertError {
          delete it and revoke its clients again", .0.display()
     )]
     DamagedList(PathBuf),
+    #[error("{} is behind a link whose target is missing; restore the target, or delete the link", .0.display())]
+    MissingTarget(PathBuf),
     #[error("the authority's key {0} is not in the form PKCS #8; convert it with: openssl pkey -in {0} -out NEW")]
     KeyForm(String),
     #[error("cannot make the certificate: {0}")]
@@ -104,6 +106,9 @@ pub(super) enum CertError {
          revoke it", file.display()
     )]
     StillAdmitted { done: String, file: PathBuf },
+    /// `done` is as for [`Self::StillAdmitted`].
+    #[error("{done}the daemon still admits a token of this client, which is in {}", rules.display())]
+    TokenStillAdmitted { done: String, rules: PathBuf },
     #[error(transparent)]
     Rules(#[from] AccessError),
 }

@@ -18,6 +18,7 @@ use rustix::fs::{XattrFlags, getxattr, listxattr, removexattr, setxattr};
 use rustix::io::Errno;
 
 use super::error::CertError;
+use crate::base::links;
 use crate::cli::text::output::escaped;
 use crate::tls::DEFAULT_FOLDER;
 use distrilock_client::{names, shell};
@@ -98,6 +99,11 @@ fn is_alias_of(default: &Path, directory: &Path) -> bool {
 pub(super) fn is_same(one: &Path, other: &Path) -> bool {
     let (Ok(one), Ok(other)) = (fs::metadata(one), fs::metadata(other)) else { return false };
     one.dev() == other.dev() && one.ino() == other.ino()
+}
+
+/// Fails if a file that seems not to exist may only be out of reach.
+pub(super) fn check_is_in_reach(path: &Path) -> Result<(), CertError> {
+    if links::leads_to_missing_directory(path) { Err(CertError::MissingTarget(path.to_owned())) } else { Ok(()) }
 }
 
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, CertError> {

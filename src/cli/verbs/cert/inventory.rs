@@ -91,6 +91,10 @@ pub(super) fn hosts_with_token(directory: &Path) -> Result<Vec<String>, CertErro
     Ok(hosts)
 }
 
+pub(super) fn has_host_with_token(directory: &Path) -> bool {
+    hosts_with_token(directory).is_ok_and(|hosts| !hosts.is_empty())
+}
+
 /// The names in a directory, sorted. Those that are not UTF-8 are not ours.
 pub(super) fn names_in(directory: &Path) -> Result<Vec<String>, CertError> {
     let entries = match fs::read_dir(directory) {

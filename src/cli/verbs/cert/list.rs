@@ -24,6 +24,9 @@ pub(super) fn table(directory: &Path) -> Result<String, CertError> {
     if let Err(error) = revocation::check_has_lists(&directory.join("crl.pem")) {
         message(&format!("warning: revoked clients may be listed as valid: {}", escaped(&error.to_string())));
     }
+    if let Err(error) = rules.check_is_in_reach(directory) {
+        message(&format!("warning: tokens and rights are unknown: {}", escaped(&error.to_string())));
+    }
     let row = |who: &str, state: &str, until: &str, may: &str| [who, state, until, may].map(escaped);
     let mut rows = vec![row("WHO", "STATE", "UNTIL", "MAY")];
     for validity in inventory.authorities.certificates.iter().filter_map(Validity::of) {

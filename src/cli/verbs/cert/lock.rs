@@ -16,6 +16,7 @@ use rustix::fs::{Access, FlockOperation, Mode, OFlags, access, flock, open};
 
 use super::error::CertError;
 use super::files;
+use crate::base::links;
 
 /// The lock is held until this is dropped, or the process ends.
 pub(super) struct Lock {
@@ -32,8 +33,7 @@ impl Lock {
     /// Waits for the lock on a file of rules, which need not exist.
     pub(super) fn on_rules(rules: &Path) -> Result<Self, CertError> {
         // All symbolic links to the rules must lead to one lock.
-        let rules = rules.canonicalize().unwrap_or_else(|_| rules.to_owned());
-        Self::take(files::hidden_beside(&rules, ".lock"))
+        Self::take(files::hidden_beside(&links::target_of(rules), ".lock"))
     }
 
     fn take(path: PathBuf) -> Result<Self, CertError> {

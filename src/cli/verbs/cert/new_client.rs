@@ -98,6 +98,7 @@ pub(super) fn set_up(
             so_far
         }
         Credential::Token(token) => {
+            rules.check_is_in_reach(directory)?;
             check_tokens_are_safe(&rules, service.as_ref(), so_far)?;
             rules.add_token(name, token)?;
             // A client with a token has no certificate.
@@ -137,7 +138,7 @@ pub(super) fn set_up(
 fn certificates_so_far(directory: &Path, service: Option<&Service>) -> ClientCertificates {
     match service {
         Some(service) => service.client_certificates(),
-        None if has_token_client(directory) => ClientCertificates::Optional,
+        None if inventory::has_host_with_token(directory) => ClientCertificates::Optional,
         None => ClientCertificates::Required,
     }
 }
@@ -163,10 +164,6 @@ fn check_tokens_are_safe(
         rules.check_closed_to_strangers()?;
     }
     Ok(())
-}
-
-fn has_token_client(directory: &Path) -> bool {
-    inventory::hosts_with_token(directory).is_ok_and(|hosts| !hosts.is_empty())
 }
 
 fn make_daemon_certificate(directory: &Path, host: &str) -> Result<String, CertError> {

@@ -69,7 +69,7 @@ pub(super) fn for_reload(directory: &Path) -> String {
 /// that were edited. Returns nothing otherwise.
 pub(super) fn for_other_rules(directory: &Path, client: &str) -> String {
     match Service::read(directory) {
-        Ok(Some(service)) if service.has_other_rules() => step(
+        Ok(Some(service)) if service.other_rules().is_some() => step(
             "distrilock.service reads the rules that its --access names, and a token there stays valid. To revoke it",
             &[&format!("distrilock token revoke {} --access FILE", typed(Path::new(client)))],
         ),

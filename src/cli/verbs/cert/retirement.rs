@@ -15,6 +15,7 @@ use super::lock::Lock;
 use super::next_steps;
 use super::revocation;
 use super::rules_file::RulesFile;
+use super::service::Service;
 use crate::access::DEFAULT_FILE;
 use crate::cli::text::output::escaped;
 use crate::tls::{self, DEFAULT_FOLDER, Validity};
@@ -23,6 +24,7 @@ use crate::tls::{self, DEFAULT_FOLDER, Validity};
 pub(super) fn retire(directory: &Path, name: ClientName<'_>) -> Result<String, CertError> {
     let _lock = Lock::on_directory(directory)?;
     let mut rules = RulesFile::edit(RulesFile::path_for(directory))?;
+    rules.check_is_in_reach(directory)?;
     let clients = name.certificates(directory)?;
     let tokens = name.tokens(&rules)?;
     if clients.is_empty() && tokens.is_empty() {
@@ -54,14 +56,13 @@ pub(super) fn retire(directory: &Path, name: ClientName<'_>) -> Result<String, C
     owners.insert(name.bare.to_owned());
     report += &certificates_left(directory, &owners)?;
     report += &tokens_left(&rules, &owners)?;
-    report += &tokens_left_in(other_rules(directory), name);
-    report += &next_steps::for_other_rules(directory, name.bare);
+    report += &advice_for_other_rules(directory, name);
     report += &next_steps::for_reload(directory);
     // A token needs no such remark: once the rules are reloaded, it proves nothing in any session.
     if !clients.is_empty() {
         report += "Sessions that are connected with its certificate continue until they end, or you kick them.\n";
     }
-    outcome(report, still_admitted)
+    outcome_for_service(outcome(report, still_admitted)?, directory, name)
 }
 
 pub(super) fn revoke_certificates(directory: &Path, name: ClientName<'_>) -> Result<String, CertError> {
@@ -105,8 +106,7 @@ pub(super) fn revoke_token(directory: &Path, name: ClientName<'_>) -> Result<Str
         files::remove(&directory.join(CLIENTS).join(&token))?;
     }
     report += &certificates_left(directory, &BTreeSet::from([token]))?;
-    report += &tokens_left_in(other_rules(directory), name);
-    report += &next_steps::for_other_rules(directory, name.bare);
+    report += &advice_for_other_rules(directory, name);
     Ok(report + &next_steps::for_reload(directory))
 }
 
@@ -137,6 +137,20 @@ fn outcome(report: String, still_admitted: Option<PathBuf>) -> Result<String, Ce
         Some(file) => Err(CertError::StillAdmitted { done: report, file }),
         None => Ok(report),
     }
+}
+
+/// A retirement has also failed if the packaged service reads other rules, which still have a token
+/// of the client.
+fn outcome_for_service(report: String, directory: &Path, name: ClientName<'_>) -> Result<String, CertError> {
+    if let Ok(Some(service)) = Service::read(directory)
+        && let Some(rules) = service.other_rules()
+        // The service has another working directory than this command.
+        && rules.is_absolute()
+        && !valid_tokens_in(rules, name).is_empty()
+    {
+        return Err(CertError::TokenStillAdmitted { done: report, rules: rules.to_owned() });
+    }
+    Ok(report)
 }
 
 fn file_of(directory: &Path, client: &str) -> PathBuf {
@@ -173,16 +187,25 @@ fn certificates_left(directory: &Path, owners: &BTreeSet<String>) -> Result<Stri
 }
 
 fn tokens_left(rules: &RulesFile, owners: &BTreeSet<String>) -> Result<String, CertError> {
-    let hashes = rules.tokens()?;
     let mut left = String::new();
     for owner in owners {
-        for token in ClientName::parse(owner).tokens(rules)? {
-            if hashes.get(&token).is_some_and(|count| *count > 0) {
-                left += &format!("{} also has token:{}, which stays valid.\n", escaped(owner), escaped(&token));
-            }
+        for token in valid_tokens(rules, ClientName::parse(owner))? {
+            left += &format!("{} also has token:{}, which stays valid.\n", escaped(owner), escaped(&token));
         }
     }
     Ok(left)
+}
+
+fn valid_tokens(rules: &RulesFile, name: ClientName<'_>) -> Result<Vec<String>, CertError> {
+    let hashes = rules.tokens()?;
+    let mut tokens = name.tokens(rules)?;
+    tokens.retain(|token| hashes.get(token).is_some_and(|count| *count > 0));
+    Ok(tokens)
+}
+
+/// A file that cannot be read has none, since it may be a leftover that no daemon uses.
+fn valid_tokens_in(file: &Path, name: ClientName<'_>) -> Vec<String> {
+    RulesFile::read_file(file.to_owned()).and_then(|rules| valid_tokens(&rules, name)).unwrap_or_default()
 }
 
 /// The default directory can have rules both beside it and in it, and only the daemon's options
@@ -195,21 +218,18 @@ fn other_rules(directory: &Path) -> Option<PathBuf> {
     [DEFAULT_FILE.into(), directory.join("access.toml")].into_iter().find(|file| *file != chosen)
 }
 
-/// Says how to revoke the tokens that a client still has in this file. A file that cannot be read
-/// is skipped, since it may be a leftover that no daemon uses.
-fn tokens_left_in(file: Option<PathBuf>, name: ClientName<'_>) -> String {
-    let Some(Ok(rules)) = file.map(RulesFile::read_file) else { return String::new() };
-    let hashes = rules.tokens().unwrap_or_default();
-    let file = files::typed(&rules.path);
-    let mut left = String::new();
-    for token in name.tokens(&rules).unwrap_or_default() {
-        if hashes.get(&token).is_some_and(|count| *count > 0) {
+/// Says how to revoke the tokens that a client may have in other rules than those of `directory`.
+fn advice_for_other_rules(directory: &Path, name: ClientName<'_>) -> String {
+    let mut advice = String::new();
+    if let Some(rules) = other_rules(directory) {
+        let file = files::typed(&rules);
+        for token in valid_tokens_in(&rules, name) {
             let token = files::typed(Path::new(&token));
-            left += &format!("token:{token} stays valid if the daemon reads {file}. To revoke it there:\n");
-            left += &format!("    distrilock token revoke {token} --access {file}\n");
+            advice += &format!("token:{token} stays valid if the daemon reads {file}. To revoke it there:\n");
+            advice += &format!("    distrilock token revoke {token} --access {file}\n");
         }
     }
-    left
+    advice + &next_steps::for_other_rules(directory, name.bare)
 }
 
 /// Removes the directories that `--daemon` has made for these hosts, so that no renewal copies
@@ -228,20 +248,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_in_the_other_file_of_rules_is_named() {
+    fn only_valid_tokens_of_the_client_are_found() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("access.toml");
-        let left = |name| tokens_left_in(Some(file.clone()), ClientName::parse(name));
-        assert_eq!(left("web1"), "");
+        let left = |name| valid_tokens_in(&file, ClientName::parse(name));
+        assert!(left("web1").is_empty());
 
         let mut rules = RulesFile::edit(file.clone()).unwrap();
         rules.add_token("web1", "secret").unwrap();
         rules.write().unwrap();
         drop(rules);
-        assert!(left("web1").contains("distrilock token revoke web1 --access"));
-        assert_eq!(left("web2"), "");
+        assert_eq!(left("web1"), ["web1"]);
+        assert!(left("web2").is_empty());
 
         revoke_in(file.clone(), ClientName::parse("web1")).unwrap();
-        assert_eq!(left("web1"), "");
+        assert!(left("web1").is_empty());
     }
 }

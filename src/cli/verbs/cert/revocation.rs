@@ -11,7 +11,7 @@ use rustls::{CertificateError, Error};
 
 use super::authorities::{Authorities, Standing};
 use super::certificates::{Authority, pem_of, read_certificate};
-use super::client_certificate::{replaced_certificates, replaced_file};
+use super::client_certificate::{copy_for_host, replaced_certificates, replaced_file};
 use super::error::CertError;
 use super::files::{self, update_public};
 use super::inventory::names_in;
@@ -36,8 +36,9 @@ pub(super) fn revoke(directory: &Path, clients: &[String]) -> Result<Option<Path
     let ours = Authority::read(directory)?;
     let mut targets = Vec::new();
     for client in clients {
-        targets.extend(targets_in(&directory.join(format!("{client}.pem")), authorities, &ours)?);
+        targets.extend(targets_in(directory, client, authorities, &ours)?);
     }
+    files::check_is_in_reach(&path)?;
     // A link may have been made for the first list.
     if path.exists() {
         check_has_lists(&path)?;
@@ -70,9 +71,15 @@ pub(super) fn revoke(directory: &Path, clients: &[String]) -> Result<Option<Path
     Ok(still_admitted)
 }
 
-/// The certificate in this file, and those that it has replaced. Fails if the former is beyond our
-/// authority.
-fn targets_in(file: &Path, authorities: &Authorities, ours: &Authority) -> Result<Vec<Target>, CertError> {
+/// The certificate of this client, and those that it has replaced. Fails if the former is beyond
+/// our authority.
+fn targets_in(
+    directory: &Path,
+    client: &str,
+    authorities: &Authorities,
+    ours: &Authority,
+) -> Result<Vec<Target>, CertError> {
+    let file = &directory.join(format!("{client}.pem"));
     // The signature decides, since the certificate may be an intermediate's and not a client's.
     let target = |file: PathBuf, certificate: CertificateDer<'static>| {
         let is_ours = tls::has_signature_of(&certificate, &ours.certificate, &tls::provider());
@@ -82,7 +89,13 @@ fn targets_in(file: &Path, authorities: &Authorities, ours: &Authority) -> Resul
     for certificate in replaced_certificates(file)? {
         targets.push(target(replaced_file(file), certificate));
     }
-    if file.exists() || targets.is_empty() {
+    let copy = copy_for_host(directory, client);
+    if !file.exists()
+        && let Ok(certificate) = read_certificate(&copy)
+    {
+        targets.push(target(copy, certificate));
+    }
+    if file.exists() || file.is_symlink() || targets.is_empty() {
         let present = target(file.to_owned(), read_certificate(file)?);
         if !present.is_ours && authorities.standing_of(&present.certificate) != Standing::Revoked {
             return Err(CertError::Foreign(present.file));

@@ -20,8 +20,10 @@ use toml::Spanned;
 
 use super::error::CertError;
 use super::files::{self, GROUP, Readers, shown};
+use super::inventory;
 use super::lock::Lock;
 use crate::access::{self, DEFAULT_FILE, Demand, Identity, PRIVATE_SOCKET_GROUP, RIGHTS, Right, Rules, TokenHash};
+use crate::base::links;
 use crate::cli::text::output::{escaped, message};
 use crate::tls::DEFAULT_FOLDER;
 use distrilock_client::names;
@@ -95,6 +97,16 @@ impl RulesFile {
 
     pub(super) fn exists(&self) -> bool {
         self.path.exists()
+    }
+
+    /// Fails if the rules of `directory` are behind a link whose target is missing, unless that
+    /// link may have been made for the first token.
+    pub(super) fn check_is_in_reach(&self, directory: &Path) -> Result<(), CertError> {
+        // A host's token shows that there have been rules, even if an empty mount point is left.
+        if links::is_dangling(&self.path) && inventory::has_host_with_token(directory) {
+            return Err(CertError::MissingTarget(self.path.clone()));
+        }
+        files::check_is_in_reach(&self.path)
     }
 
     /// Refuses rules that give rights to `anyone`. Once certificates are optional, that is
@@ -256,7 +268,7 @@ impl RulesFile {
             self.check_tokens(&self.parse_changed()?)?;
             match &self.old {
                 Some(_) => files::rewrite(&self.path, &self.text)?,
-                None => files::write(&self.path, &self.text, Readers::Daemon)?,
+                None => files::write(&links::target_of(&self.path), &self.text, Readers::Daemon)?,
             }
             // A daemon also looks at the file's owner, mode and size.
             self.check_tokens(&access::read(&self.path)?)?;

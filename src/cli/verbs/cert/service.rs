@@ -60,9 +60,9 @@ impl Service {
         }))
     }
 
-    /// Whether `--access` names another file than the one that these commands edit.
-    pub(super) fn has_other_rules(&self) -> bool {
-        self.value_of("--access").is_some_and(|file| file != DEFAULT_FILE)
+    /// The file that `--access` names, unless it is the one that these commands edit.
+    pub(super) fn other_rules(&self) -> Option<&Path> {
+        self.value_of("--access").filter(|file| *file != DEFAULT_FILE).map(Path::new)
     }
 
     /// The word after the last `name`.
@@ -112,8 +112,8 @@ mod tests {
     fn only_rules_in_another_file_count() {
         let service =
             |line: &str| Service { words: line.split(' ').map(str::to_owned).collect(), listens_with_tls: true };
-        assert!(service("distrilockd --access /etc/locks.toml").has_other_rules());
-        assert!(!service("distrilockd --access /etc/distrilock/access.toml").has_other_rules());
-        assert!(!service("distrilockd").has_other_rules());
+        assert!(service("distrilockd --access /etc/locks.toml").other_rules().is_some());
+        assert!(service("distrilockd --access /etc/distrilock/access.toml").other_rules().is_none());
+        assert!(service("distrilockd").other_rules().is_none());
     }
 }
