@@ -144,6 +144,7 @@ fn rules_behind_a_link_are_never_taken_for_none() {
     fs::rename(path("mount/rules"), path("away")).unwrap();
     assert_target_is_missed(directory, TOKEN);
     assert_target_is_missed(directory, "cert retire a x");
+    assert_target_is_missed(directory, "token revoke x --tls-dir a");
     assert!(cert(directory, "list a").contains("tokens and rights are unknown"));
 
     fs::rename(path("away"), path("mount/rules")).unwrap();

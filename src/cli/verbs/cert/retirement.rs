@@ -17,6 +17,7 @@ use super::revocation;
 use super::rules_file::RulesFile;
 use super::service::Service;
 use crate::access::DEFAULT_FILE;
+use crate::base::links;
 use crate::cli::text::output::escaped;
 use crate::tls::{self, DEFAULT_FOLDER, Validity};
 
@@ -119,6 +120,9 @@ pub(super) fn revoke_token_in_file(rules: &Path, name: ClientName<'_>) -> Result
 
 /// Returns the token's name in the rules, and what was done.
 fn revoke_in(rules: PathBuf, name: ClientName<'_>) -> Result<(String, String), CertError> {
+    if links::is_dangling(&rules) {
+        return Err(CertError::MissingTarget(rules));
+    }
     let mut rules = RulesFile::edit(rules)?;
     let token = name.token(&rules)?.unwrap_or_else(|| name.typed.to_owned());
     rules.revoke_tokens(std::slice::from_ref(&token))?;
