@@ -272,19 +272,26 @@ class EndsTest(unittest.TestCase):
                 def __del__(self):
                     try: held.release()
                     except distrilock.LostError: print("lost")
-            distrilock._connection.AT_END_MAX = distrilock._connection.CHANGE_MAX = 0.1
+            distrilock._connection.AT_END_MAX = 0.1
             held, worker = distrilock.lock("a"), Worker()
             """
+        idle = f"distrilock._connection.CHANGE_MAX = {TIMEOUT}"
         # With globals of its own: otherwise the thread would keep those of the program.
-        busy = "import time; held._connection.post(eval('lambda _: time.sleep(60)', {'time': time}))"
-        for more in "", busy:
+        busy = """
+            import threading, time
+            distrilock._connection.CHANGE_MAX = 0.1
+            began = threading.Event()
+            held._connection.post(eval("lambda _: (began.set(), time.sleep(60))", {"began": began, "time": time}))
+            began.wait()
+            """
+        for more, sent in (idle, ["release"]), (textwrap.dedent(busy), []):
             daemon = scripted.Daemon()
             self.addCleanup(daemon.close)
             process = self.begin("silent", f"{textwrap.dedent(release)}\n{more}", daemon.server)
             peer = daemon.accept()
             peer.yes(peer.expect("acquire"), lock="a")
             self.assertEqual((process.communicate(timeout=TIMEOUT), process.returncode), (("lost\n", ""), 0))
-            self.assertEqual([each["op"] for each in peer.end()], [] if more else ["release"])
+            self.assertEqual([each["op"] for each in peer.end()], sent)
 
     def test_a_signal_ends_a_wait(self) -> None:
         """Somebody presses Ctrl-C, or stops the program, while it waits for a lock: it ends, and

@@ -9,6 +9,7 @@ import os
 import select
 import socket
 import sys
+import threading
 import unittest
 import warnings
 from concurrent.futures import ThreadPoolExecutor
@@ -93,9 +94,15 @@ class RealTest(WithoutTimers):
     def test_a_timeout_from_a_signal_handler_reaches_the_caller(self) -> None:
         """It is an OSError, and comes just before the call wakes the connection's thread."""
         alarm = TimeoutError("alarm")
-        checks = itertools.chain([alarm], itertools.repeat(True))
-        patch = mock.patch.object(self.client._connection, "has_its_descriptors", side_effect=checks)
-        eventually("its thread sleeps", self.client._connection.is_idle)
+        alarms = [alarm]
+
+        def check() -> bool:
+            # The connection's thread checks too, whenever a reply wakes it.
+            if alarms and threading.current_thread() is threading.main_thread():
+                raise alarms.pop()
+            return True
+
+        patch = mock.patch.object(self.client._connection, "has_its_descriptors", check)
         with patch, self.assertRaises(TimeoutError) as raised:
             self.client.lock("a", wait=0.1)
         self.assertIs(raised.exception, alarm)

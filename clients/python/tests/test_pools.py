@@ -110,6 +110,8 @@ class PoolsTest(unittest.TestCase):
                 distrilock.lock(Pool.of("rig", Selector(members=["rig2"])), server=self.server)
             with distrilock.lock(Pool.of("rig", Selector(members=["rig2", "rig1"])), server=self.server) as inner:
                 self.assertEqual(inner.members[0].name, "rig1")
+            # The refused call has left its request to another thread. It must not get the member.
+            eventually("its request ends", lambda: not self.client.peek("rig")["waiters"])
         with self.client.lock("rig", shared=True):
             self.assertRaises(distrilock.DeadlockError, distrilock.lock, RPI4, server=self.server)
 
