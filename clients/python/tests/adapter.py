@@ -306,8 +306,11 @@ def commands(
 def blocking() -> None:
     """Drives the blocking client in the main thread, which a signal interrupts."""
 
+    unhandled: List[Cancelled] = []
+
     def cancelled(*_: object) -> None:
-        raise Cancelled
+        if unhandled:
+            raise unhandled.pop()
 
     is_posix = os.name == "posix"
     if is_posix:
@@ -315,7 +318,11 @@ def blocking() -> None:
     todo: queue.Queue[Optional[Message]] = queue.Queue()
 
     def interrupt() -> None:
-        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+        unhandled.append(Cancelled())
+        # If a signal comes just before a wait begins, Python runs its handler only after that wait.
+        while unhandled:
+            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR1)
+            time.sleep(0.05)
 
     def interrupt_call() -> None:
         interrupt()
