@@ -35,7 +35,8 @@ test("requests that do not fit into the socket arrive whole, and so do their rep
 test("the time to stop counts from when a revocation arrived", async (t) => {
   const { server: direct, unix } = await daemon(t);
   const { server, accepted } = await relay(t, direct);
-  const text = `${HEAD} const held = await lock("x"); console.log(); blockForInput(); block(1000);
+  // The thread may read the revocation some time after the relay has written it.
+  const text = `${HEAD} const held = await lock("x"); console.log(); blockForInput(); block(4000);
     console.log(String(held.lost.timeLeftMs));`;
   const program = script(t, server, text);
   await program.line();
