@@ -43,3 +43,22 @@ fn a_terminal_is_told_of_past_dates() {
     keyboard.press("$D last-run --forget report\n");
     keyboard.shows("also forgotten: 2 served keys", 1);
 }
+
+/// A person is not told that a misspelled job is due. A script gets the usual line.
+#[test]
+fn an_unknown_name_has_no_run_to_forget() {
+    let daemon = Daemon::start();
+    let unknown = run(&daemon, "last-run --forget reprot");
+    assert_eq!((unknown.code(), unknown.out.as_str()), (0, "reprot: the next run is due at once\n"));
+    assert!(unknown.err.ends_with("to see the jobs: distrilock last-run\n"), "{}", unknown.err);
+    let mut keyboard = Keyboard::with_shell(&daemon.tcp());
+    keyboard.press("$D last-run --forget rpeort\n");
+    keyboard.shows("rpeort: there is no run to forget", 1);
+}
+
+#[test]
+fn a_job_that_has_only_failed_is_known() {
+    let daemon = Daemon::start();
+    assert_eq!(run(&daemon, "run --once-per-success 1d report false").code(), 1);
+    assert_eq!(output(&daemon, "last-run --forget report"), "report: the next run is due at once\n");
+}

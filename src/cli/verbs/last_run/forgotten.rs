@@ -4,6 +4,7 @@
 use std::io::{self, IsTerminal};
 
 use crate::cli::options::names::Names;
+use crate::explain::LockView;
 use distrilock_client::{Client, LockName};
 use distrilock_protocol::v1::{OnceReply, OnceRequest, OnceRun, OnceStep};
 
@@ -16,9 +17,7 @@ pub(super) enum Keys {
 }
 
 impl Keys {
-    /// Call this before taking the lock: a list waits for other daemons, and runs would wait too.
-    pub(super) async fn of(client: &Client, name: &LockName) -> Self {
-        let Ok(Some(listed)) = client.look_at_job(name.as_str()).await else { return Self::Other };
+    pub(super) fn of(listed: &LockView) -> Self {
         let has_key = listed.schedule.as_ref().is_some_and(|schedule| schedule.key.is_some());
         let has_period = listed.attempt.as_ref().is_some_and(|attempt| attempt.period_ms.is_some());
         if has_key && has_period { Self::Periods } else { Self::Other }

@@ -3,6 +3,7 @@
 //! holder can write the record. A mere report takes no lock: a run that started meanwhile would be
 //! skipped.
 
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use super::forgotten::{self, Keys};
@@ -80,7 +81,8 @@ async fn describe(client: &Client, names: &Names, name: &LockName) -> Result<Out
 }
 
 async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<Outcome, CommandError> {
-    let keys = Keys::of(client, name).await;
+    // Look before taking the lock: a list waits for other daemons, and runs would wait too.
+    let listed = client.look_at_job(name.as_str()).await.ok().flatten().map(LockView::from).unwrap_or_default();
     // The first of these is the present name, and the second, if any, the former one.
     let mut both = names.both(name).map(|name| Wanted::new(name.as_str()));
     let acquired = UnderAllNames::new(client, both.next().into_iter(), both, |acquire| acquire).acquire().await;
@@ -105,15 +107,20 @@ async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<Outco
         }
         Err(error) => return Err(CommandError::Acquire { server: client.server().clone(), error, cause }),
     };
-    if matches!(held.last_run().await, Ok(None)) {
+    let mut text = "the next run is due at once".to_owned();
+    // A job whose runs have all failed may have an attempt, but no run that counts.
+    if listed.attempt.is_none() && matches!(held.last_run().await, Ok(None)) {
         message(&escaped(&format!(
-            "no run is recorded under {}; to see the jobs: {DISTRILOCK} ls",
+            "no run is recorded under {}; to see the jobs: {DISTRILOCK} last-run",
             shown(name.as_str())
         )));
         point_to_option(name.as_str());
+        // Scripts may compare the usual line, so only a person gets another.
+        if io::stdout().is_terminal() {
+            "there is no run to forget".clone_into(&mut text);
+        }
     }
-    let mut text = "the next run is due at once".to_owned();
-    if let Some(rest) = forgotten::describe(client, names, name, keys).await {
+    if let Some(rest) = forgotten::describe(client, names, name, Keys::of(&listed)).await {
         text += &format!("; also forgotten: {rest}");
     }
     // `Duration::MAX` makes the daemon forget the earlier runs.
