@@ -7,7 +7,7 @@ import { Client } from "./client.js";
 import { monotonic } from "./clock.js";
 import { open } from "./connect.js";
 import type { Connection } from "./connection.js";
-import { BusyError, DistrilockError, UnknownOpError } from "./errors.js";
+import { BadRequestError, BusyError, DistrilockError, UnknownOpError } from "./errors.js";
 import { isStop } from "./grant.js";
 import { grantOf, type Lock } from "./lock.js";
 import type { Message } from "./message.js";
@@ -76,6 +76,7 @@ function describe(names: string[], options: OnceOptions, route: Route): Message 
   if ([per, everyMs, forKey].filter((each) => each !== undefined).length !== 1) {
     throw new TypeError("a scheduled job has exactly one of the options per, everyMs and forKey");
   }
+  if (forKey === "") throw new BadRequestError("forKey must not be empty");
   if (zone !== undefined && !per) throw new TypeError("only a job with the option per has a zone");
   const isNeverLate = lateAfterMs === Infinity;
   return {

@@ -62,5 +62,6 @@ test("wrong options are refused before connecting", async () => {
   for (const job of [{}, { per: "day", forKey: "v1" }, { per: "daily" }, { forKey: "v1", zone: "UTC" }]) {
     await assert.rejects(once("a", { server, ...(job as object) }, work), TypeError);
   }
+  await assert.rejects(once("a", { server, forKey: "" }, work), { code: "bad_request", message: /must not be empty/ });
   await assert.rejects(lead("a", { server, ...({ waitMs: 0 } as object) }, work), TypeError);
 });

@@ -22,7 +22,7 @@ from typing import Any, Dict, Generator, Iterator, List, Literal, Optional, Sequ
 from . import _usage
 from ._base import BaseClient, BaseHeld
 from ._call import Call, until
-from ._errors import BusyError, DistrilockError, RefusedError, UnknownOpError, printable
+from ._errors import BadRequestError, BusyError, DistrilockError, RefusedError, UnknownOpError, printable
 from ._exits import Exits
 from ._nesting import Step, Steps
 from ._params import AcquireParams, Wait, Wanted
@@ -111,6 +111,9 @@ class Schedule:
     def describe_now(self) -> Dict[str, Any]:
         """The member `run` for a run that begins now."""
         run = dict(self._members)
+        # The constructor must not refuse this: a program may decorate a job that it never calls.
+        if run.get("key") == "":
+            raise BadRequestError("for_key= must not be empty")
         if "per" in run:
             now = time.time()
             run["at_ms"] = int(now * 1000)

@@ -55,6 +55,7 @@ MISTAKES: List[Tuple[str, str]] = [
     ("once('a', per='day')", "Warning.*has run nothing"),
     ("once('a')", "TypeError.*either per= or for_key="),
     ("once('a', per='1d')", "ValueError.*none of hour"),
+    ("once('a', for_key='').run(repr)", "BadRequestError.*for_key= must not be empty"),
     ("once('a', for_key='v1', zone='UTC')", "ValueError.*zone="),
     ("import datetime; once('a', per='day', zone=datetime.timezone.utc)", "TypeError.*zone= must be a name"),
     ("once('a', per='day', zone='Asia/Nowhere').run(repr)", "BadRequestError"),
