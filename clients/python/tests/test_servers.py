@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Dict, List, Tuple
 from unittest import mock
 
-from support import Daemon, eventually
+from support import TIMEOUT, Daemon, eventually
 
 import distrilock
 import scripted
@@ -423,7 +423,8 @@ class ConnectTest(unittest.TestCase):
         ):
             served = self.threads.submit(daemon.accept) if server == daemon.server else None
             with self.assertRaises(distrilock.ConnectError) as error:
-                Client(server, ca=ca)
+                # Loading the authorities of the system takes seconds on a busy machine.
+                Client(server, ca=ca, connect_timeout=TIMEOUT)
             self.assertIn(why, str(error.exception))
             if served:
                 self.assertIsInstance(served.exception(), OSError)
