@@ -224,12 +224,18 @@ fn a_descriptor_does_not_cross_to_another_user() {
     }
 }
 
-/// A background request behind sudo is a job of its own. Any other step behind it is the script's.
+/// A background request behind sudo or runuser is a job of its own, unlike any other step there.
 #[test]
 #[ignore = "needs root and sudo"]
 fn a_request_behind_sudo_does_not_keep_the_scripts_lock() {
     for setting in SETTINGS {
-        for (step, keeps) in [("$D $S run y ./job", false), ("./job", true)] {
+        let steps = [
+            ("$D $S run y ./job", false),
+            ("runuser -u nobody -- $D $S run y ./job", false),
+            ("./job", true),
+            ("runuser -u nobody -- ./job", true),
+        ];
+        for (step, keeps) in steps {
             let place = Place::new(setting);
             let running = place.start(&format!(
                 "sh -c '$D $S lock --until-exit x || exit; sudo {step} & until [ -e works ]; do sleep 0.02; done'"

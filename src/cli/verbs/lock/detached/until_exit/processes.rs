@@ -124,15 +124,15 @@ impl Processes {
         orphans.retain(|(process, asks)| !process.is_older_than(line) && counts(*asks));
         // A command that takes a lock itself is a job of its own, and may be a service that never
         // ends. A step that merely calls such a command has further work under our lock.
-        orphans.retain(|(process, _)| self.askers.judge(behind_sudo(*process, all)) == AsksFor::Nothing);
+        orphans.retain(|(process, _)| self.askers.judge(behind_user_switch(*process, all)) == AsksFor::Nothing);
         orphans.into_iter().map(|(process, _)| process).collect()
     }
 }
 
-/// The command that a sudo runs, or else the process itself. Unlike a shell, sudo has no further
-/// work after its command. With `use_pty`, a second sudo stands between the two.
-fn behind_sudo(mut process: ProcessHandle, all: &[ProcessHandle]) -> ProcessHandle {
-    while process.is_sudo()
+/// The command that sudo, su or runuser runs, or else the process itself. Unlike a shell, these
+/// have no work after their command. With `use_pty`, a second sudo stands between the two.
+fn behind_user_switch(mut process: ProcessHandle, all: &[ProcessHandle]) -> ProcessHandle {
+    while (process.is_sudo() || process.is_called("su") || process.is_called("runuser"))
         && let Some(child) = all.iter().find(|child| child.is_child_of(process))
     {
         process = *child;
