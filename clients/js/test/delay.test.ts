@@ -66,6 +66,15 @@ test("a program adds an exit listener again behind a proxy: its lock is free at 
   await (await a.lock("x", { waitMs })).release();
 });
 
+test("a program works after its exit listeners behind a proxy: its lock is not given up before", async (t) => {
+  const { a, server } = await daemon(t, SLOW);
+  const text = `await lock("x", { stopWithinMs: ${stopWithinMs} });
+    const emit = process.emit;
+    process.emit = (...all) => emit.apply(process, all);`;
+  assert.equal(await script(t, (await relay(t, server)).server, text).status, 0);
+  await eventually(async () => (await a.peek("x")).delay);
+});
+
 test("a program with two copies of the package ends behind a proxy: both locks are free at once", async (t) => {
   const { a, server } = await daemon(t, SLOW);
   const text = `const copy = await import("./dist/node/index.js");
