@@ -235,8 +235,8 @@ class Call:
         """The calls that cannot return before this one, and so cannot release what they get. A
         blocking call in an event loop stops all of its tasks."""
         calls = [self.interrupted] if self.interrupted else []
-        # A call with `replace` may take the lock away from a task.
-        may_wait_for_tasks = task_calls and not self.is_task and not self.params.queueing.replace
+        # A call with replace="all" may take the lock away from a task.
+        may_wait_for_tasks = task_calls and not self.is_task and self.params.queueing.replace != "all"
         if may_wait_for_tasks and not _threads.are_green() and (loop := _nesting.running_loop()):
             calls += [call for each in task_calls.copy().values() if (call := each()) and call.loop is loop]
         return [call for call in calls if set(call.params.names).intersection(self.params.names)]

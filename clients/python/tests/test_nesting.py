@@ -92,6 +92,7 @@ class NestingTest(unittest.TestCase):
                 eventually("the thread waits", lambda: holder.peek("w")["waiters"] == 2)
                 held.release()
                 self.assertRaisesRegex(DeadlockError, "granted to a task", distrilock.lock, "w")
+                self.assertRaisesRegex(DeadlockError, "granted to a task", distrilock.lock, "w", replace="waiting")
                 await asyncio.gather(task, thread)
 
         with Client() as holder:
