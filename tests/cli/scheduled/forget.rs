@@ -9,17 +9,18 @@ use super::support::{output, run};
 fn forgetting_names_what_else_is_dropped() {
     const DUE: &str = "the next run is due at once";
     let daemon = Daemon::start();
-    let histories: [(&[&str], &str, &str); 7] = [
+    let histories: [(&[&str], &str, &str); 8] = [
         (&["--once-per 1d a"], "a", ""),
         (&["--once-for 2020-01-01 b", "--once-per day b"], "b", ""),
         (&["--once-per 1d c,d"], "c,d", ""),
+        (&["--once-per 1d l,m"], "l", "the runs of 1 job with this and other names"),
         (&["--once-for v1 e"], "e", "1 served key, which can run again"),
         (&["--once-for v1 f", "--once-for v2 f"], "f", "2 served keys, which can all run again"),
-        (&["--once-per 1d g,h", "--once-per 1d g,i"], "g", "the runs of 2 other jobs with this name"),
+        (&["--once-per 1d g,h", "--once-per 1d g,i"], "g", "the runs of 2 jobs with this and other names"),
         (
             &["--once-for v1 j,k", "--once-per 1d j"],
             "j",
-            "the runs of 1 other job with this name, and 1 served key, which can run again",
+            "the runs of 1 job with this and other names, and 1 served key, which can run again",
         ),
     ];
     for (runs, names, dropped) in histories {

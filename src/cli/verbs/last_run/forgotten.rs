@@ -39,8 +39,8 @@ pub(super) async fn describe(client: &Client, names: &Names, name: &LockName, ke
     let mut parts = Vec::new();
     match record.other_jobs {
         0 => {}
-        1 => parts.push("the runs of 1 other job with this name".to_owned()),
-        count => parts.push(format!("the runs of {count} other jobs with this name")),
+        1 => parts.push("the runs of 1 job with this and other names".to_owned()),
+        count => parts.push(format!("the runs of {count} jobs with this and other names")),
     }
     // Scripts may compare the line of an ordinary daily job, so only a person is told of its past
     // dates. They matter if a backfill has served some of them.
