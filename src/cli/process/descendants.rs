@@ -27,7 +27,8 @@ pub(crate) fn descendants() -> Vec<Descendant> {
     descendants_without(&[])
 }
 
-/// The living descendants, except for `others` and what descends from them.
+/// The living descendants, except for `others` and what descends from them. Parents come first, so
+/// that a script gets its signal before its step dies of one, and begins no further step.
 pub(crate) fn descendants_without(others: &[Descendant]) -> Vec<Descendant> {
     let (Some(numbering), Ok(numbers)) = (Numbering::read(), listed_numbers()) else { return Vec::new() };
     let all: HashMap<i32, ListedProcess> =
@@ -35,29 +36,36 @@ pub(crate) fn descendants_without(others: &[Descendant]) -> Vec<Descendant> {
     let mut found = Vec::new();
     for (&listed, process) in &all {
         if process.alive
-            && leads_up_to(numbering.us, listed, &all, others)
+            && let Some(depth) = depth_below(numbering.us, listed, &all, others)
             && let Some(pid) = numbering.here(listed)
         {
-            found.push(Descendant { pid, listed, started: process.started });
+            found.push((depth, Descendant { pid, listed, started: process.started }));
         }
     }
-    found
+    found.sort_by_key(|(depth, _)| *depth);
+    found.into_iter().map(|(_, descendant)| descendant).collect()
 }
 
-/// Whether the chain of parents leads from `listed` to `ancestor` without passing one of `others`.
-fn leads_up_to(ancestor: i32, mut listed: i32, all: &HashMap<i32, ListedProcess>, others: &[Descendant]) -> bool {
+/// How many processes stand between `ancestor` and `listed`, if the chain of parents leads there
+/// without passing one of `others`.
+fn depth_below(
+    ancestor: i32,
+    mut listed: i32,
+    all: &HashMap<i32, ListedProcess>,
+    others: &[Descendant],
+) -> Option<usize> {
     // The list is no snapshot: a reused number could close a circle, so the steps are limited.
-    for _ in 0..all.len() {
-        let Some(process) = all.get(&listed) else { return false };
+    for depth in 0..all.len() {
+        let process = all.get(&listed)?;
         if others.iter().any(|other| other.listed == listed && other.started == process.started) {
-            return false;
+            return None;
         }
         if process.parent == ancestor {
-            return true;
+            return Some(depth);
         }
         listed = process.parent;
     }
-    false
+    None
 }
 
 impl Descendant {
@@ -98,6 +106,9 @@ impl Descendant {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead, BufReader};
+    use std::process::{Command, Stdio};
+
     use nix::unistd::getppid;
 
     use super::*;
@@ -109,8 +120,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let program = directory.path().join("резервная-копия");
         std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
-        let mut command = std::process::Command::new(program);
-        let mut child = command.args(["-c", "read line"]).stdin(std::process::Stdio::piped()).spawn().unwrap();
+        let mut command = Command::new(program);
+        let mut child = command.args(["-c", "read line"]).stdin(Stdio::piped()).spawn().unwrap();
         let pid = Pid::from_raw(child.id().cast_signed());
         let process = ProcessHandle::of(pid).expect("it lives");
         assert!(process.is_alive() && ProcessHandle::all().contains(&process));
@@ -120,11 +131,26 @@ mod tests {
         assert!(!process.is_alive());
     }
 
+    /// Eight shells, each inside the last, print their numbers. They are listed in that order.
+    #[test]
+    fn parents_come_first() {
+        let script = r#"echo $$; if [ "$1" -gt 1 ]; then sh -c "$0" "$0" $(($1 - 1)); else read line; fi; true"#;
+        let mut command = Command::new("sh");
+        command.args(["-c", script, script, "8"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut outermost = command.spawn().unwrap();
+        let lines = BufReader::new(outermost.stdout.take().unwrap()).lines().take(8);
+        let shells: Vec<Pid> = lines.map(|line| Pid::from_raw(line.unwrap().parse().unwrap())).collect();
+        let listed: Vec<Pid> = descendants().iter().map(|it| it.pid).filter(|pid| shells.contains(pid)).collect();
+        assert_eq!((listed.len(), listed), (8, shells));
+        // This closes their input, which ends them.
+        outermost.wait().unwrap();
+    }
+
     /// /proc shows the test itself and its child, by the numbers that wait(2) knows.
     #[test]
     fn a_child_is_listed() {
         assert!(is_usable());
-        let mut child = std::process::Command::new("sleep").arg("100").spawn().unwrap();
+        let mut child = Command::new("sleep").arg("100").spawn().unwrap();
         let pid = Pid::from_raw(child.id().cast_signed());
         let found = descendants().into_iter().find(|process| process.pid == pid).expect("it lives");
         assert_eq!((is_descendant(pid), is_ancestor(pid)), (Some(true), Some(false)));
