@@ -66,13 +66,22 @@ test("a program adds an exit listener again behind a proxy: its lock is free at 
   await (await a.lock("x", { waitMs })).release();
 });
 
-test("a program works after its exit listeners behind a proxy: its lock is not given up before", async (t) => {
+test("a program has wrapped emit behind a proxy: its lock is delayed only for signal-exit", async (t) => {
   const { a, server } = await daemon(t, SLOW);
-  const text = `await lock("x", { stopWithinMs: ${stopWithinMs} });
-    const emit = process.emit;
-    process.emit = (...all) => emit.apply(process, all);`;
-  assert.equal(await script(t, (await relay(t, server)).server, text).status, 0);
-  await eventually(async () => (await a.peek("x")).delay);
+  const behind = (await relay(t, server)).server;
+  const end = async (name: string, mark: string) => {
+    const text = `await lock("${name}", { stopWithinMs: ${stopWithinMs} });
+      const emit = process.emit;
+      process.emit = (...all) => emit.apply(process, all);
+      ${mark}`;
+    assert.equal(await script(t, behind, text).status, 0);
+  };
+  await end("other", "");
+  await (await a.lock("other", { waitMs })).release();
+  await end("version-3", "process.__signal_exit_emitter__ = {};");
+  await eventually(async () => (await a.peek("version-3")).delay);
+  await end("version-4", 'globalThis[Symbol.for("signal-exit emitter")] = {};');
+  await eventually(async () => (await a.peek("version-4")).delay);
 });
 
 test("a program with two copies of the package ends behind a proxy: both locks are free at once", async (t) => {

@@ -62,16 +62,23 @@ function onLoopEmpty(): void {
   }).unref();
 }
 
+/**
+ * The package signal-exit wraps `emit` while it has handlers, and calls them after all listeners.
+ * Its versions 3 and 4 each leave a mark, by which their copies find each other.
+ */
+function mayHaveLaterHandlers(): boolean {
+  const isLoaded = "__signal_exit_emitter__" in process || Symbol.for("signal-exit emitter") in globalThis;
+  return isLoaded && process.emit !== Object.getPrototypeOf(process).emit;
+}
+
 function exited(): void {
   const listeners = process.listeners("exit");
   const isLast = listeners.slice(listeners.indexOf(exited) + 1).every((each) => IS_OURS in each);
-  // A wrapper of emit, such as that of the package signal-exit, may work after all listeners.
-  const isWrapped = process.emit !== Object.getPrototypeOf(process).emit;
   // After process.exit(), file operations that have begun go on in the thread pool.
   const isIdle = listsFileOperations
     ? !process.getActiveResourcesInfo().some((kind) => kind.startsWith("FSReq"))
     : isLoopEmpty;
-  if (isLast && !isWrapped && isIdle) for (const call of atExit) call();
+  if (isLast && isIdle && !mayHaveLaterHandlers()) for (const call of atExit) call();
   const until = monotonic() + WRITE_MS_MAX;
   for (const flag of unwritten) Atomics.wait(flag, 0, 0, Math.max(until - monotonic(), 0));
 }
