@@ -21,7 +21,7 @@ WHOLE = {"conformance", "fight"}
 # As in tests/simulation/tests.rs.
 SEEDS = range(80)
 HAND_OVERS = [str(seed) for seed in range(78)]
-HAND_OVERS += ["2 --stride 1", "1 --stride 10", "1 --stride 79", "25 --count 4 --stride 60", "0 --stride 40"]
+HAND_OVERS += ["2 --stride 1", "1 --stride 1", "25 --count 4 --stride 60", "0 --stride 40"]
 
 
 @dataclass

@@ -50,16 +50,14 @@ fn a_hand_over_changes_nothing_that_protects_a_holder() {
     assert!(passed && printed.contains("stories with LeaseExpires: 2\n"), "{printed}");
 }
 
-/// On a file server, the daemon is killed with its keeper at each step of a restart. Other faults
-/// come at some steps.
+/// On a file server and on a local directory, the daemon is killed with its keeper at each step of
+/// a restart. Other faults come at some steps.
 #[test]
 fn a_fault_during_a_hand_over_frees_no_lock_early() {
     for (arguments, counted) in [
         ("2 --stride 1", "KillWithKeeper: 1"),
-        ("1 --stride 10", "KillWithKeeper: 1"),
-        // Only at step 80 would the lock be free if the store were emptied before the roster has
-        // the delay.
-        ("1 --stride 79", "KillWithKeeper: 1"),
+        // Some mistakes show at a single step, whose number changes with the daemon's code.
+        ("1 --stride 1", "KillWithKeeper: 1"),
         ("25 --count 4 --stride 60", "CrashLoop: 4"),
         ("0 --stride 40", "LeaseExpires: 1"),
     ] {
