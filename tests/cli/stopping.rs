@@ -114,3 +114,22 @@ fn signal_once_passes_one_signal_on() {
     let run = job.end();
     assert_eq!((run.code(), signals(&run.out)), (137, vec!["INT", "USR1"]));
 }
+
+/// A signal that `--signal-once` has dropped leaves CMD the whole of `--kill-after` to clean up.
+#[test]
+fn a_dropped_signal_does_not_kill_at_once() {
+    let daemon = Daemon::start();
+    let arguments = ["run", "--signal-once", "--kill-after", "15", "x", "sh", "-c", JOB];
+    let job = Running::start(command(&daemon.tcp(), &arguments));
+    job.says("ready 42");
+    job.signal(Signal::SIGINT);
+    job.says("got INT");
+    job.signal(Signal::SIGTERM);
+    // The first USR1 may overtake TERM, but the second cannot.
+    for expected in [&["INT", "USR1"][..], &["INT", "USR1", "USR1"]] {
+        job.signal(Signal::SIGUSR1);
+        distrilock_testing::eventually("CMD still answers", || signals(&job.out()) == expected);
+    }
+    job.signal(Signal::SIGKILL);
+    job.tree.goes();
+}

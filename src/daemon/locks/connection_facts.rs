@@ -258,6 +258,27 @@ impl ConnectionFacts {
 mod tests {
     use super::*;
 
+    /// A client may work on for some time after its last request. If that time were counted from
+    /// its `timing`, the locks of a long job would pass on as soon as its connection broke.
+    #[test]
+    fn input_renews_when_a_client_was_last_heard() {
+        let facts = ConnectionFacts::default();
+        facts.record_input();
+        assert!(facts.timing().is_none());
+
+        facts.set_timing(ClientTiming {
+            silence_ms: 20_000,
+            stop_ms: 10_000,
+            is_direct: false,
+            is_proxied: false,
+            heard_at: Moment(1),
+            delay_max: Millis(60_000),
+        });
+        let before_input = clock::now();
+        facts.record_input();
+        assert!(facts.timing().unwrap().heard_at >= before_input);
+    }
+
     /// Dialects and ways are found by their numbers.
     #[test]
     fn dialects_and_ways_are_found_by_number() {

@@ -387,4 +387,15 @@ mod tests {
         await_stop(vec![holder(clock::now()), holder(last_until)], || {});
         assert!(clock::now() >= last_until);
     }
+
+    /// The alarm frees the locks, so it must not come while a holder may still work. The delay is
+    /// so long that it never rings in this process.
+    #[test]
+    fn the_alarm_comes_only_after_the_delay() {
+        let delay = Millis(86_400_000);
+        let until = clock::now() + delay;
+        set_alarm_after(delay);
+        let left_s = alarm::cancel().unwrap();
+        assert!(clock::now() + Millis(u64::from(left_s) * 1000) >= until, "{left_s} s were left");
+    }
 }

@@ -13,10 +13,12 @@ use crate::base::clock;
 use crate::daemon::locks::CountFrom;
 use crate::daemon::locks::mailbox::Notice;
 use crate::daemon::locks::mailbox::Ticket;
+use crate::daemon::pools::settings_table::SettingsTable;
 use crate::daemon::sequence::records::SequenceFile;
 use crate::daemon::shared::Budgets;
 use crate::limits::{BOARD_QUERIES_MAX, FEW_REQUESTS_MAX, LOCKS_ALWAYS, OUTBOX_BYTES_PAUSE};
 use distrilock_protocol::limits::LIST_SESSIONS_MAX;
+use distrilock_protocol::v1::NameSettings;
 
 /// A daemon's lock table over a directory of its own.
 struct Table {
@@ -478,6 +480,22 @@ fn each_query_is_answered_when_it_can_be() {
         assert!(answers.len() == 1 && answers[0].starts_with(&format!(r#"{{"id":{id},"ok":true"#)), "{answers:?}");
         assert!(!asker.can_answer());
     }
+}
+
+/// A goodbye does not hang with the disk: a list is answered with what is known.
+#[test]
+fn a_goodbye_does_not_wait_for_the_boards() {
+    let table = Table::new();
+    let mut leaver = table.session();
+    assert_eq!(leaver.ask(r#"{"id":1,"op":"list","all":true}"#), [""; 0]);
+    let mut answers = leaver.ask(r#"{"op":"bye"}"#);
+    while leaver.0.work_needs().is_some() {
+        let mut out = Vec::new();
+        leaver.work(&mut TimeSlice::endless(), &mut out);
+        answers.extend(lines(&out));
+    }
+    assert!(answers.len() == 2 && answers[0].starts_with(r#"{"id":1,"ok":true"#), "{answers:?}");
+    assert_eq!(leaver.0.ended(), Some(&End::Goodbye));
 }
 
 /// Who is handed over is answered before.
@@ -1058,4 +1076,27 @@ fn nothing_is_granted_before_the_settings_were_read() {
     assert!(refusal.contains(r#""may_be_paused":true"#), "{refusal}");
     table.shared.settings_store.read();
     assert_eq!(acquire(), r#"{"ok":true,"lock":"a"}"#);
+}
+
+/// A request came when the settings had no reservation, so it got no pass then.
+#[test]
+fn the_first_reservation_admits_an_earlier_waiter() {
+    let table = Table::new();
+    table.follow(
+        "[tokens]\nci = [\"sha256:2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b\"]\n\
+         [[rule]]\nwho = [\"anyone\"]\nmay = [\"lock\"]\n",
+    );
+    let (mut holder, mut waiter) = (table.session(), table.session());
+    waiter.0.mailbox.set_identity(Identity::of_address(true));
+    waiter.ask(r#"{"op":"hello","token":"secret"}"#);
+    let yes = r#"{"ok":true,"lock":"a"}"#;
+    assert_eq!(holder.ask(r#"{"op":"acquire","lock":"a"}"#), [yes]);
+    assert_eq!(waiter.ask(r#"{"op":"acquire","lock":"a","wait_ms":null}"#), [""; 0]);
+
+    let reservation = serde_json::json!({"by": "ops", "reason": "repairs", "since_unix_ms": 1, "allow": ["token:ci"]});
+    let reserved = serde_json::json!({"name": "a", "pauses": [reservation]});
+    let settings: NameSettings = serde_json::from_value(reserved).unwrap();
+    table.shared.locks.set_name_settings(SettingsTable::new(1, [settings], 0), |_| {});
+    assert_eq!(holder.ask(r#"{"op":"release","lock":"a"}"#), [yes]);
+    assert_eq!(waiter.read(), [yes]);
 }

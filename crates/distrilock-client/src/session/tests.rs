@@ -167,6 +167,19 @@ fn the_time_to_stop_counts_from_the_loss() {
     }
 }
 
+/// A stopping daemon keeps a lock only for as long as its file server does. Work that ends later
+/// must not count as complete.
+#[test]
+fn a_lock_is_kept_at_a_stop_only_until_it_expires() {
+    let mut play = Play::new();
+    let (id, _answer) = play.acquire(0, "a", false);
+    play.hear(1, &format!(r#"{{"id":{id},"ok":true,"lock":"a","valid_ms":9000}}"#));
+    let key = play.granted().unwrap();
+    play.hear(2, r#"{"event":"revoke","after_ms":10000,"reason":"the daemon stops","by":"the daemon"}"#);
+    assert!(play.session.kept_at_stop(at(8999), key).is_some());
+    assert_eq!(play.session.kept_at_stop(at(9000), key), None);
+}
+
 /// A daemon that dies while it waits for a revoked holder does not cut the time to stop short: its
 /// keeper waits on. An end that may mean that the time is over still does.
 #[test]

@@ -104,3 +104,23 @@ impl<'a> Selections<'a> {
 pub(super) fn place_count(kinds: &Kinds) -> usize {
     kinds.iter().map(|(_, places)| places.len()).sum()
 }
+
+#[cfg(test)]
+mod tests {
+    use distrilock_protocol::ids::SessionId;
+    use distrilock_protocol::want::Mode;
+
+    use super::*;
+    use crate::time::Moment;
+
+    /// An outer job has two of three slots, so a request for the last one is no deadlock.
+    #[test]
+    fn a_request_may_take_all_that_is_left() {
+        let pool = Pool::Size(3);
+        let labels = Labels::new();
+        let outer = [Holder { session: SessionId(1), mode: Mode::POOL, slots: 2, members: None, since: Moment(0) }];
+        let mut selections = Selections::new(&pool);
+        assert!(!selections.leave_no_room(&outer, 1, &labels));
+        assert!(selections.leave_no_room(&outer, 2, &labels));
+    }
+}

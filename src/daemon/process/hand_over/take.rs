@@ -227,8 +227,9 @@ mod tests {
     use super::*;
     use crate::daemon::storage::LockDirectory;
     use crate::daemon::storage::network::lease::HandedLease;
+    use crate::limits::ALONE_NETWORK_MS;
     use crate::systemd::store::NAME;
-    use distrilock_engine::time::Moment;
+    use distrilock_engine::time::{Millis, Moment};
     use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 
     /// With a fresh lease, the process would trust locks that the server may have given away during
@@ -254,5 +255,32 @@ mod tests {
         let shared = Shared::of_lock_directory(lock_dir, &tokio::runtime::Handle::current());
         assert!(copy_from_store(&shared, &store(), directory_id).unwrap().is_some());
         assert_eq!(shared.locks.storage.lease().unwrap().hand_over(), contact);
+    }
+
+    /// Until then the other daemon may grant without looking at the roster, and only the store
+    /// would protect the holders from a crash.
+    #[tokio::test]
+    async fn a_take_over_waits_until_other_daemons_know_of_it() {
+        let (one, other) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None).unwrap();
+        let store = Store::from_passed([one, other].map(|end| (NAME.to_owned(), end)).into()).unwrap().unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let peer = LockDirectory::with_lease(directory.path().into());
+        let lock_dir = LockDirectory::with_lease(directory.path().into());
+        let shared = Shared::of_lock_directory(lock_dir, &tokio::runtime::Handle::current());
+        let threads = Arc::new(SessionThreads::start(Arc::clone(&shared.telemetry)).unwrap());
+        roster::join(&peer, Millis(1000), Millis(1000));
+
+        let before = std::time::Instant::now();
+        roster::join(&shared.locks.storage.lock_dir, Millis(1000), Millis(1000));
+        let taken = Taken {
+            connections: Vec::new(),
+            connection_bytes: Vec::new(),
+            locks: Vec::new(),
+            next_session: 1,
+            epoch: None,
+            spare: None,
+        };
+        take_over(&shared, &threads, &store, taken);
+        assert!(before.elapsed() >= Duration::from_millis(ALONE_NETWORK_MS));
     }
 }

@@ -300,3 +300,44 @@ impl Connection {
         None
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::net::Shutdown;
+    use std::os::unix::net::UnixStream;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::access::Identity;
+    use crate::daemon::server::stream::{Accepted, Stream};
+    use crate::daemon::session::Session;
+    use crate::daemon::shared::Shared;
+    use distrilock_protocol::Codec;
+
+    /// The daemon has no room for more of a client's bytes, so it does not read the end of the
+    /// stream. It has to notice that end all the same, or the client's locks would stay held.
+    #[test]
+    fn a_blocked_connection_notices_that_its_client_is_gone() {
+        let directory = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let shared = Shared::of_directory(directory.path(), runtime.handle());
+        shared.budgets.bytes.change(0, shared.settings.buffer_bytes);
+        let opened = shared.locks.mailboxes.open().unwrap();
+        opened.mailbox.set_identity(Identity::of_address(true));
+        let session = Session::new(opened.id, shared, Arc::clone(&opened.mailbox), Codec::stream());
+        let (socket, client) = UnixStream::pair().unwrap();
+        socket.set_nonblocking(true).unwrap();
+        client.shutdown(Shutdown::Write).unwrap();
+
+        let ended = runtime.block_on(async move {
+            let patience = Duration::from_secs(60);
+            let stream = Stream::new(Accepted::Unix(socket), patience).unwrap();
+            let mut connection =
+                Connection::new(stream, "unix".into(), session, opened.mailbox, Vec::new(), Vec::new());
+            connection.input = vec![b' '; BUFFER_BYTES_ALWAYS];
+            tokio::time::timeout(patience, poll_fn(|cx| connection.poll_end(cx))).await
+        });
+        assert!(matches!(ended, Ok(Ended::Failed(_))), "{ended:?}");
+    }
+}

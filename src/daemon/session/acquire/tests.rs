@@ -370,6 +370,20 @@ fn a_lower_number_is_refused_as_such_even_if_the_lock_is_busy() {
     }
 }
 
+/// A request whose mode may disagree with the holders' can still be refused. It must not have ended
+/// the older requests by then, or neither job would run.
+#[test]
+fn older_requests_are_replaced_only_after_the_modes_are_checked() {
+    let single = Acquire::single(name("a"), Want::PLAIN, Labels::new(), Waiting::Yes);
+    let mut acquire = checked(single, Age::Arrival { since_ms: 5, keys: vec![1], ignored: Vec::new() });
+    acquire.check.as_mut().unwrap().candidate.modes.push((name("a"), Mode::Exclusive));
+    let open = &Condition::Open;
+    assert_eq!(step(&mut acquire, Input::Start, open), "Ask a");
+    assert_eq!(step(&mut acquire, Input::Queued { may_deadlock: false }, open), "CheckArrival");
+    let may_wait = Input::Verdict(SequenceVerdict::MayWait(Vec::new()));
+    assert_eq!(step(&mut acquire, may_wait, open), "WatchSequence, ReplaceOlder");
+}
+
 /// A try has been granted a member, which is paused while its number is checked.
 #[test]
 fn a_try_asks_again_for_a_stale_share_but_not_for_a_paused_lock() {

@@ -388,3 +388,24 @@ impl Network {
 pub(crate) fn may_be_dropped(error: &io::Error) -> bool {
     matches!(error.raw_os_error().map(Errno::from_raw), Some(Errno::EIO | Errno::ESTALE | Errno::EBADF))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A holder is told of its loss only after an error that counts as one.
+    #[test]
+    fn errors_that_mean_a_loss() {
+        let mut network = Network::new(&Mount::Local, 0o700, None, None);
+        for backend in [Backend::Nfs4(2), Backend::Ceph] {
+            network.backend = backend;
+            for errno in [Errno::EIO, Errno::ESTALE, Errno::EBADF] {
+                assert!(network.means_lost(errno), "{errno} on {backend:?}");
+            }
+            for errno in [Errno::ESHUTDOWN, Errno::ENOTCONN] {
+                assert_eq!(network.means_lost(errno), backend == Backend::Ceph, "{errno} on {backend:?}");
+            }
+            assert!(!network.means_lost(Errno::ENOMEM), "{backend:?}");
+        }
+    }
+}
