@@ -500,7 +500,8 @@ mod tests {
     /// The first authority has one list, and the second has two, both of which count.
     #[test]
     fn several_lists_of_a_later_authority_count() {
-        let (one, two) = (authority("one", None), authority("two", None));
+        let one = authority("one", None);
+        let two = authority("two", None);
         let lists = vec![list(&one, &[11], 0), list(&two, &[13], 0), list(&two, &[14], 1)];
         let clients = clients(&[&one, &two], lists);
         assert!(is_revoked(&clients, &two, 13, &[]));

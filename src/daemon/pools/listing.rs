@@ -116,7 +116,8 @@ mod tests {
     /// Small members share a piece, and large ones do not, since it would not fit into a message.
     #[test]
     fn a_piece_ends_when_it_is_full() {
-        let (small, large) = (LIST_BYTES_ENOUGH / 3, LIST_BYTES_ENOUGH + 1);
+        let small = LIST_BYTES_ENOUGH / 3;
+        let large = LIST_BYTES_ENOUGH + 1;
         let cut_pieces = cut(NameSettings::new("rig"), &[small, small, large, large, small]);
         let counts: Vec<usize> = cut_pieces.iter().map(|piece| piece.members).collect();
         assert_eq!(counts, [2, 1, 1, 1]);
