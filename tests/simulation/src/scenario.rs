@@ -75,9 +75,8 @@ fn check_at_rest() {
     explain::check_nothing_is_left();
     witness::history::check();
     witness::runs::check_nothing_is_forgotten();
-    // That a name could be taken at one daemon says nothing about the delays at the others.
-    let delays_end_us = witness::delays_end_us().max(witness::lease_delays_end_us());
-    sleep(delays_end_us.saturating_sub(now_us()));
+    // That a name could be taken at one daemon says nothing about this delay at the others.
+    sleep(witness::lease_delays_end_us().saturating_sub(now_us()));
     moves::await_settled();
     if plan().names.contains(&"rigs") && plan().actions.contains(&Action::Policy) {
         policy::check();

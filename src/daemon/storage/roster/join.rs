@@ -171,8 +171,11 @@ fn register(lock_dir: &LockDirectory, open: &mut OpenTable, own: &mut Registrati
     let id = rand::random_range(1..=u64::MAX);
     own.record = Record { id, is_remote: lock_dir.network().is_some(), ..Record::default() };
     own.set_delay(delay, roster.promises.time_left());
-    own.create_name_list(&lock_dir.dir);
     let buckets = own.names.buckets();
+    // The ID comes before its list, and the buckets stand for the names meanwhile. If a kill left a
+    // list without a record, the table would look incomplete, and the next crash delay every name.
+    own.write(table, &buckets)?;
+    own.create_name_list(&lock_dir.dir);
     own.write(table, &buckets)?;
     roster.written_delay_ms.store(delay.0, Ordering::SeqCst);
 
@@ -248,4 +251,29 @@ fn write_departure(table: &Table, index: usize) -> io::Result<u64> {
     let id = table.record(index)?.id;
     table.write_record(index, Record::left(id))?;
     Ok(id)
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+
+    use super::*;
+
+    /// A table that refuses writes ends the join where a kill may end it: before the record.
+    #[test]
+    fn an_interrupted_join_leaves_no_list_without_a_record() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock_dir = LockDirectory::new(directory.path().into());
+        lock_dir.dir.create().unwrap();
+        let file = memfd_create("roster", MemfdFlags::ALLOW_SEALING | MemfdFlags::CLOEXEC).unwrap();
+        let kept = KeptUntilDropped(file.as_raw_fd());
+        let table = Table(SharedFile(file.into()));
+        table.allocate().unwrap();
+        fcntl_add_seals(&*table.0, SealFlags::WRITE).unwrap();
+
+        let mut open = OpenTable { kept, table, is_writable: true, index: None };
+        register(&lock_dir, &mut open, &mut Registration::default()).unwrap_err();
+        assert_eq!(open.index, Some(0));
+        assert_eq!(lock_dir.dir.names(&[daemon_dir::HELD_PREFIX]).unwrap(), Vec::<String>::new());
+    }
 }
