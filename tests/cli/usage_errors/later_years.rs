@@ -140,6 +140,7 @@ fn retiring_a_host_leaves_the_others_and_a_valid_file() {
         .then(row("restart; on c distrilock run x ./job; status").runs_job().never("DEGRADED"))
         .then(row("by_token b; restart; on b distrilock run x ./job").runs_job())
         .then(typed("distrilock token revoke d --access tls/access.toml").status(71).says("has no token \"d\""))
+        .then(typed("distrilock token revoke d --access tls/acess.toml").status(71).says("does not exist"))
         .then(typed("distrilock cert retire tls ..").status(71).says("no such token"))
         .then(typed("distrilock cert list nowhere").status(71).says("nowhere"))
         .then(typed("distrilock token revoke").says("and revokes none").says("revoke = [\"sha256:"))

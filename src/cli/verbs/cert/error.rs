@@ -74,6 +74,8 @@ pub(super) enum CertError {
     NoCertificate { name: String, directory: String },
     #[error("{} is of another authority, and only that can revoke it; nothing was changed", .0.display())]
     Foreign(PathBuf),
+    #[error("{} does not exist, so no token was revoked; check which rules the daemon reads", .0.display())]
+    NoRules(PathBuf),
     #[error("{} has no token {name:?}", rules.display())]
     NoToken { name: String, rules: PathBuf },
     #[error("a daemon would not treat the token {name:?} as intended; check [tokens] in {}", rules.display())]

@@ -124,6 +124,9 @@ fn revoke_in(rules: PathBuf, name: ClientName<'_>) -> Result<(String, String), C
         return Err(CertError::MissingTarget(rules));
     }
     let mut rules = RulesFile::edit(rules)?;
+    if !rules.exists() {
+        return Err(CertError::NoRules(rules.path));
+    }
     let token = name.token(&rules)?.unwrap_or_else(|| name.typed.to_owned());
     rules.revoke_tokens(std::slice::from_ref(&token))?;
     let report = rules.write()? + &tokens_left(&rules, &BTreeSet::from([token.clone()]))?;
