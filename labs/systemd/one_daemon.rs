@@ -74,6 +74,7 @@ pub(crate) fn by_the_guide(report: &Report) {
     let (status, text) = shell(lab.hosts[0], "journalctl | grep -f /etc/distrilock/tls/clients/host2/distrilock/token");
     report.check("the token is in no log", status == Some(1), text);
     lab.no_fallback();
+    lab.retirement_follows_the_options();
 }
 
 impl Lab<'_> {
@@ -204,6 +205,18 @@ impl Lab<'_> {
             self.refused(&format!("a token for a daemon with {option}"), 0, command, option);
             self.hosts[0].must("sed -i '$d' /etc/default/distrilock && test ! -e /etc/distrilock/access.toml");
         }
+    }
+
+    /// A copy of the rules keeps host2's token. That matters only while the service reads it.
+    fn retirement_follows_the_options(&self) {
+        let host = self.hosts[0];
+        let retire = "distrilock cert retire /etc/distrilock/tls host2";
+        host.must("cp -p /etc/distrilock/access.toml /etc/other.toml");
+        host.must("echo 'DISTRILOCKD_OPTIONS=\"--access /etc/other.toml\"' >>/etc/default/distrilock");
+        self.refused("a retirement that leaves a token", 0, retire, "still admits a token");
+        host.must("echo DISTRILOCKD_OPTIONS= >>/etc/default/distrilock");
+        let (status, text) = shell(host, retire);
+        self.report.check("a retirement ignores rules that are overridden", status == Some(0), text);
     }
 
     fn no_fallback(&self) {
