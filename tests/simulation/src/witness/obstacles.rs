@@ -206,7 +206,13 @@ impl Record {
             let is_stuck = episode.recovered_us() >= since_us
                 && self.may_be_there_since(episode.began_us.saturating_sub(linger_us()))
                 && !self.is_known_to_be_free(episode, all, since_us);
-            is_delayed || is_stuck
+            // The locks of a host that is cut off are free after the lease, "and sometimes one lock
+            // delay later" (docs/concepts/safety.md), even if the host is back by then.
+            let is_delayed_after_lease = episode.loses_lease()
+                && self.may_be_there_since(episode.began_us.saturating_sub(NEWS_US_MAX))
+                && self.asked_us <= episode.began_us
+                && episode.began_us + LEASE_US + NOTICE_US_MAX + plan().delay_us_max() >= since_us;
+            is_delayed || is_stuck || is_delayed_after_lease
         };
         self.asked_us != NEVER && self.node.troubles_since(0).iter().any(keeps)
     }
