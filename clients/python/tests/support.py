@@ -68,17 +68,32 @@ class Daemon:
         self.server = f"tcp://{addresses[0][1]}"
 
     def stop(self) -> None:
-        """Kills it. Its keeper goes first, or it would outlive the test."""
+        """Kills it. Its keeper goes first, or it would outlive the test. The two share their
+        sockets, which listen until both are gone."""
+        keepers: List[int] = []
         if self.process.poll() is None:
+            # Otherwise it might log the death of its keeper.
+            self.process.send_signal(signal.SIGSTOP)
             for children in Path(f"/proc/{self.process.pid}/task").glob("*/children"):
                 with suppress(OSError):  # Threads come and go.
                     for keeper in children.read_text().split():
                         os.kill(int(keeper), signal.SIGKILL)
+                        keepers.append(int(keeper))
+        eventually("its keeper ends", lambda: all(_has_ended(keeper) for keeper in keepers))
         self.process.kill()
         self.process.wait()
         if self.process.stdout:
             self.process.stdout.close()
         self._scratch.cleanup()
+
+
+def _has_ended(pid: int) -> bool:
+    """Whether a process is gone, or is a zombie, which has closed its files."""
+    try:
+        stat = Path(f"/proc/{pid}/stat").read_text()
+    except OSError:
+        return True
+    return stat.rpartition(")")[2].split()[0] == "Z"
 
 
 def eventually(what: str, holds: Callable[[], object]) -> None:
