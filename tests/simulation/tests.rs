@@ -77,6 +77,17 @@ fn a_waiter_does_not_overtake_with_the_try_of_another() {
     assert!(failures("late-waiter").iter().any(|printed| printed.contains(" order: ")));
 }
 
+/// The keeper keeps a lock that cannot be handed over. If it is dismissed, the scene fails.
+#[test]
+fn a_lock_whose_file_hangs_in_a_restart_stays_closed() {
+    let failures = |omitted| {
+        let played = (0..10).map(|seed| simulate(&format!("{seed} --hung-call"), omitted));
+        Vec::from_iter(played.filter(|(passed, _)| !passed).map(|(_, printed)| printed))
+    };
+    assert_eq!(failures(""), Vec::<String>::new());
+    assert!(failures("stranded").iter().any(|printed| printed.contains(" overlap: ")));
+}
+
 /// Every message and log line comes at the same microsecond, and printing them changes nothing.
 #[test]
 fn a_seed_repeats_exactly() {

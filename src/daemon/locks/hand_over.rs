@@ -6,13 +6,27 @@ use super::polls::InputKind;
 use super::{Locks, Source};
 use crate::base::clock;
 use crate::daemon::storage::OpenFile;
-use distrilock_engine::{Handed, Input};
+use distrilock_engine::{Claim, Handed, Input};
+use distrilock_protocol::name::LockName;
 
 impl Locks {
     /// Takes all locks and their open files out of the engine, so that a restart can pass them to
     /// the daemon's next process without unlocking them. Nothing may be granted afterwards.
     pub(crate) fn hand_over(&self) -> Vec<Handed<OpenFile>> {
         self.shards.each().flat_map(|mut shard| shard.hand_over()).collect()
+    }
+
+    /// Returns the holds that [`hand_over`](Self::hand_over) has left in the engine, because a call
+    /// on their lock's file had not returned.
+    pub(crate) fn stranded_holds(&self) -> Vec<(LockName, Claim)> {
+        let mut holds = Vec::new();
+        for shard in self.shards.each() {
+            for name in shard.held(None) {
+                let Some(view) = shard.view(name) else { continue };
+                holds.extend(view.holders.into_iter().map(|holder| (name.clone(), holder)));
+            }
+        }
+        holds
     }
 
     /// Puts a lock that the previous process has handed over into the engine. A session without an

@@ -14,6 +14,7 @@ use super::signals::{Signals, StopCause, StopSignal};
 use super::start::Daemon;
 use super::start_error::StartError;
 use super::{STORAGE_WAIT, hand_over};
+use crate::base::omit::is_omitted;
 use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::daemon::history::Closing;
@@ -34,6 +35,9 @@ enum Exit {
     /// Holders may still be working, so their locks must outlast this process. The keeper and the
     /// roster protect them, as after a crash.
     LeavingHolders,
+    /// The sessions belong to the next process, but some of their locks could not be handed over.
+    /// The keeper and the roster protect those.
+    LeavingStrandedLocks,
 }
 
 impl Daemon {
@@ -69,8 +73,13 @@ impl Daemon {
             StopCause::Remounted { what } => return Err(self.remount_error(what)),
         };
         self.notifier.stopping();
-        if self.hand_over_or_stop(signal, &mut signals).await == Exit::Clean {
-            self.leave_directory(&mut keeper);
+        match self.hand_over_or_stop(signal, &mut signals).await {
+            Exit::Clean => {
+                self.end_protection(&mut keeper);
+                self.remove_own_files();
+            }
+            Exit::LeavingStrandedLocks => self.remove_own_files(),
+            Exit::LeavingHolders => {}
         }
         Ok(())
     }
@@ -113,12 +122,17 @@ impl Daemon {
     }
 
     /// This ends the protection of holders, so it may only follow [`Exit::Clean`].
-    fn leave_directory(&self, keeper: &mut Keeper) {
+    fn end_protection(&self, keeper: &mut Keeper) {
         keeper.dismiss();
         roster::leave(&self.shared.locks.storage.lock_dir);
         if let Some(keeper_file) = self.shared.locks.keeper_file.get() {
             keeper_file.remove();
         }
+    }
+
+    /// Removes the files by which other daemons know this one. They would take one that stays for
+    /// the sign of a crash.
+    fn remove_own_files(&self) {
         self.shared.boards.leave();
         if let Some(path) = &self.own_file {
             daemon_dir::remove(&locked(path));
@@ -154,6 +168,13 @@ impl Daemon {
                     count.locks,
                     count.ended
                 );
+                if count.stranded > 0 {
+                    tracing::warn!(
+                        "{} holders have locks whose storage does not answer; the process lock-keeper keeps those \
+                         until the holders have had their time to stop",
+                        count.stranded
+                    );
+                }
                 self.shared.history.close(Closing::Restart).await;
             }
             Err(error) => {
@@ -173,7 +194,11 @@ impl Daemon {
         if let Err(error) = self.notifier.barrier() {
             tracing::warn!("the service manager does not answer: {error}");
         }
-        if handed.is_ok() { Exit::Clean } else { Exit::LeavingHolders }
+        match handed {
+            Ok(count) if count.stranded > 0 && !is_omitted("stranded") => Exit::LeavingStrandedLocks,
+            Ok(_) => Exit::Clean,
+            Err(_) => Exit::LeavingHolders,
+        }
     }
 
     /// Stops the daemon in order: it ends every session once its client has had time to stop

@@ -5,7 +5,6 @@
 //! next process:  HandedConnection, socket, bytes -> Frozen -> Parts -> Connection
 //! ```
 
-use std::collections::BTreeSet;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 
@@ -22,7 +21,6 @@ use crate::daemon::locks::mailbox::Mailbox;
 use crate::daemon::session::{HandedSession, Session, Wake};
 use crate::daemon::shared::Shared;
 use distrilock_engine::SessionId;
-use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::Introduction;
 
 /// A connection that is no longer served. Its socket belongs to no runtime.
@@ -126,13 +124,13 @@ impl Frozen {
         (handed, socket)
     }
 
-    /// Ends the session, because calls on the files of the `hung` names do not return. Its client
-    /// learns the `reason` if that can be written at once.
+    /// Ends the session, because a call on one of its lock files does not return. Its client learns
+    /// the `reason` if that can be written at once.
     ///
-    /// Returns the connection if the session keeps other locks until its client has stopped
-    /// working. It then still has to be handed over.
-    pub(crate) fn end(mut self, reason: &str, hung: &BTreeSet<LockName>) -> Option<Self> {
-        let keeps_locks = self.session.end_keeping(reason, hung, &mut self.output);
+    /// Returns the connection if the session keeps locks until its client has stopped working. It
+    /// then still has to be handed over.
+    pub(crate) fn end(mut self, reason: &str) -> Option<Self> {
+        let keeps_locks = self.session.end_keeping(reason, &mut self.output);
         if !keeps_locks {
             self.session.leave(&mut TimeSlice::endless());
         }

@@ -13,7 +13,6 @@
 //! ```
 
 use super::refused::Refused;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -277,17 +276,17 @@ impl Session {
     }
 
     /// Ends a session that cannot go to the daemon's next process at a restart, for example because
-    /// file calls for the `hung` names do not return. Its client may still be working, so its other
+    /// a call on one of its lock files does not return. Its client may still be working, so its
     /// locks must not become free yet.
     ///
-    /// Returns true if it keeps those locks until its work has stopped. In that case it has given
-    /// up the hung names and all its requests, and can be handed over after all.
-    pub(crate) fn end_keeping(&mut self, reason: &str, hung: &BTreeSet<LockName>, out: &mut Vec<u8>) -> bool {
+    /// Returns true if it keeps its locks until its work has stopped. In that case it has given up
+    /// all its requests, and can be handed over after all.
+    pub(crate) fn end_keeping(&mut self, reason: &str, out: &mut Vec<u8>) -> bool {
         let delay_max = Millis(self.shared.settings.lock_delay_ms());
         // Ask before `finish` ends the session. After a goodbye, the work is known to be over.
         let may_work = self.is_open_or_keeping() && self.bye.is_none() && delay_max > Millis::ZERO;
         self.finish(End::Stop, CloseCode::Away, reason, out);
-        let kept: Vec<LockName> = self.held.iter().filter(|name| !hung.contains(*name)).cloned().collect();
+        let kept: Vec<LockName> = self.held.iter().cloned().collect();
         if !may_work || kept.is_empty() {
             return false;
         }

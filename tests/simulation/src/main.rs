@@ -9,6 +9,7 @@ mod excuses;
 mod explain;
 mod faults;
 mod hand_over;
+mod hung_call;
 mod job;
 mod late_waiter;
 mod link;
@@ -67,6 +68,9 @@ struct Options {
     /// Play the scene in which a request begins to wait during the try for another
     #[arg(long, conflicts_with_all = ["count", "hand_over", "round", "duration"])]
     late_waiter: bool,
+    /// Play the scene in which a daemon restarts while a call hangs on the file of a held lock
+    #[arg(long, conflicts_with_all = ["count", "hand_over", "round", "duration", "late_waiter"])]
+    hung_call: bool,
     /// Print every message, fault and log line
     #[arg(long, conflicts_with = "count")]
     trace: bool,
@@ -87,6 +91,9 @@ fn main() -> io::Result<ExitCode> {
     } else if options.late_waiter {
         trace::start(options.trace, format!("cargo simulate {seed} --late-waiter --trace"));
         late_waiter::play(seed);
+    } else if options.hung_call {
+        trace::start(options.trace, format!("cargo simulate {seed} --hung-call --trace"));
+        hung_call::play(seed);
     } else {
         trace::start(options.trace, format!("cargo simulate {seed} --duration {duration} --trace"));
         scenario::run(seed, duration);

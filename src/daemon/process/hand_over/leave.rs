@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::deadlines::{Deadlines, Holder};
-use super::give_up;
 use super::handed_lock::HandedLock;
 use super::settle::{Settled, Waits, await_frozen, settle};
 use super::state::{State, version_for};
+use super::{give_up, stranded};
 use crate::base::clock::{self, millis};
 use crate::base::timeout_scale::stretched;
 use crate::daemon::boards::board_file::remove_board;
@@ -22,6 +22,7 @@ use crate::daemon::storage::network::lease::Lease;
 use crate::daemon::storage::{FileId, OpenFile};
 use crate::systemd::store::StoreWriter;
 use distrilock_engine::SessionId;
+use distrilock_engine::time::Millis;
 
 /// How long a hand-over waits for the releases of the sessions that had to end.
 const ENDED_WAIT: Duration = Duration::from_secs(1);
@@ -33,6 +34,8 @@ pub(in crate::daemon::process) struct Count {
     pub(in crate::daemon::process) locks: usize,
     /// Sessions that had to end, since a call on one of their files does not come back.
     pub(in crate::daemon::process) ended: usize,
+    /// Those of them that hold the lock of such a file, which only the keeper can keep for them.
+    pub(in crate::daemon::process) stranded: usize,
 }
 
 /// Why the sessions were not handed over.
@@ -73,11 +76,14 @@ pub(in crate::daemon::process) async fn hand_over(
     let waits = Waits { rest: STORAGE_WAIT, ended: stretched(ENDED_WAIT) };
     let Settled { sessions: going, ended } = settle(shared, frozen, waits).await;
     let sessions = going.len();
+    let lock_delays: Vec<(SessionId, Millis)> =
+        going.iter().map(|frozen| (frozen.session.id(), frozen.mailbox().facts.delay())).collect();
 
     let deadlines = Deadlines::new(&shared.settings, clock::now(), going.iter().filter_map(as_holder));
     // The board is written before `pack` takes the locks out of the engine.
     let board = shared.boards.hand_over(deadlines.latest().0).await;
     let Packed { mut state, connection_bytes, descriptors } = pack(shared, going, directory);
+    let stranded_holders = stranded::record_holders(shared);
     state.deadlines = Some(deadlines);
     state.board = board.as_ref().map(|board| board.name().to_owned());
     let locks = state.locks.iter().filter(|lock| lock.locked.is_some()).count();
@@ -89,7 +95,7 @@ pub(in crate::daemon::process) async fn hand_over(
     }
     kept_open.extend_from_slice(locked_directories);
 
-    let left = match holders_left_behind(shared, &state) {
+    let left = match holders_left_behind(shared, &state, &stranded_holders) {
         0 => store.leave(&bytes, sockets, lock_files, &kept_open).map_err(HandOverError::System),
         // The next process would free their locks at once, since it does not know the sessions.
         count => Err(HandOverError::LeftBehind(count)),
@@ -106,14 +112,26 @@ pub(in crate::daemon::process) async fn hand_over(
         }
         return Err(error);
     }
-    Ok(Count { sessions, locks, ended })
+
+    // The sockets come first, in the order of the sessions.
+    let mut descriptors = descriptors.into_iter();
+    for ((session, delay), socket) in lock_delays.into_iter().zip(descriptors.by_ref()) {
+        if stranded_holders.contains(&session) {
+            stranded::leave_to_keeper(socket, delay);
+        } else {
+            stranded::close_handed(socket);
+        }
+    }
+    descriptors.for_each(stranded::close_handed);
+    Ok(Count { sessions, locks, ended, stranded: stranded_holders.len() })
 }
 
-/// Counts the open sessions that hold a lock of `state`, but whose connections are missing from it.
-/// That happens if a session's thread is held up.
-fn holders_left_behind(shared: &Shared, state: &State) -> usize {
+/// Counts the open sessions that hold a lock of `state` or a stranded one, but whose connections are
+/// missing from `state`. That happens if a session's thread is held up.
+fn holders_left_behind(shared: &Shared, state: &State, stranded_holders: &BTreeSet<SessionId>) -> usize {
     let handed: BTreeSet<SessionId> = state.connections.iter().map(HandedConnection::session).collect();
-    let holders: BTreeSet<SessionId> = state.locks.iter().flat_map(HandedLock::holders).collect();
+    let mut holders = stranded_holders.clone();
+    holders.extend(state.locks.iter().flat_map(HandedLock::holders));
     holders.difference(&handed).filter(|session| shared.locks.mailboxes.is_open(**session)).count()
 }
 
@@ -213,7 +231,7 @@ mod tests {
         let _waits = frozen(&shared, &[r#"{"op":"acquire","lock":"a","wait_ms":null}"#]);
         let goes = frozen(&shared, &[r#"{"op":"acquire","lock":"b"}"#]);
         let packed = pack(&shared, vec![goes], FileId { device: 0, inode: 0 });
-        assert_eq!(holders_left_behind(&shared, &packed.state), 1);
+        assert_eq!(holders_left_behind(&shared, &packed.state, &BTreeSet::new()), 1);
     }
 
     /// A session ends since it waits for a call that does not come back. What it had only gathered

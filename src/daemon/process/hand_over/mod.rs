@@ -17,9 +17,9 @@
 //!   seconds, the keeper keeps the locks, as after a crash.
 //! - A single session whose connection cannot continue ends, and keeps its locks for its lock
 //!   delay. That happens if the kernel has no TLS, or if the next process cannot watch the socket.
-//! - If a call on a lock's file hangs for five seconds, that lock is not handed over. Its holder's
-//!   session ends, and the lock is free when the old process has gone, without a time to stop. The
-//!   next process keeps the session's other locks for its stop time.
+//! - If a call on a lock's file hangs for five seconds, that lock is not handed over, and the
+//!   sessions that hold or want it end. The keeper keeps it for its holders' lock delay
+//!   (`stranded`), and the next process keeps their other locks until they have stopped.
 
 mod deadlines;
 mod downgrade;
@@ -28,6 +28,7 @@ mod handed_lock;
 mod leave;
 mod settle;
 mod state;
+mod stranded;
 mod take;
 
 pub(super) use downgrade::next_program_can_take_over;

@@ -52,15 +52,18 @@ pub(super) struct Settled {
 /// because only such a state can be written down for the next process.
 ///
 /// It ends the sessions that do not come to rest, or that hold or want a name whose file call
-/// hangs. An ended session that holds other locks is still handed over, only to keep those locks
-/// until its client has stopped working.
+/// hangs. An ended session that holds locks is still handed over, only to keep them until its
+/// client has stopped working.
 pub(super) async fn settle(shared: &Shared, mut frozen: Vec<Frozen>, waits: Waits) -> Settled {
     let mut ended = BTreeSet::new();
     let mut deadline = Instant::now() + waits.rest;
     let final_deadline = deadline + waits.ended;
     loop {
         let hung = come_to_rest(shared, &mut frozen, deadline).await;
-        let can_go = |connection: &Frozen| connection.session.is_at_rest() && !connection.session.touches(&hung);
+        let can_go = |connection: &Frozen| {
+            let session = &connection.session;
+            session.is_at_rest() && (ended.contains(&session.id()) || !session.touches(&hung))
+        };
         let (mut going, ending): (Vec<Frozen>, Vec<Frozen>) = frozen.into_iter().partition(can_go);
         if ending.is_empty() {
             return Settled { sessions: going, ended: ended.len() };
@@ -68,7 +71,7 @@ pub(super) async fn settle(shared: &Shared, mut frozen: Vec<Frozen>, waits: Wait
         for connection in ending {
             ended.insert(connection.session.id());
             let reason = "the daemon is restarted while the storage of a lock does not answer";
-            if let Some(keeping_locks) = connection.end(reason, &hung) {
+            if let Some(keeping_locks) = connection.end(reason) {
                 going.push(keeping_locks);
             }
         }

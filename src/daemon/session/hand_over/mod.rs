@@ -137,7 +137,7 @@ impl Session {
             self.keep_locks();
         } else {
             self.announce_end(reason, out);
-            self.end_keeping(reason, &BTreeSet::new(), out);
+            self.end_keeping(reason, out);
         }
     }
 
