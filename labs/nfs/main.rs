@@ -32,6 +32,7 @@ mod scenarios;
 mod secure;
 mod shipped;
 mod singleton;
+mod stranded;
 mod thousand;
 mod three_hosts;
 mod twins;

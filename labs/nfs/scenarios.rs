@@ -5,8 +5,8 @@ use crate::machine::{Machine, Suite, Version, on};
 use crate::report::Report;
 use crate::{
     board, campaign, command, contention, delay, delegations, limited, loss, mounts, name_settings, nocto, order,
-    partition, pools, readme, reclaim, records, relock, secure, shipped, thousand, three_hosts, twins, unlink, weights,
-    witness,
+    partition, pools, readme, reclaim, records, relock, secure, shipped, stranded, thousand, three_hosts, twins,
+    unlink, weights, witness,
 };
 
 /// The word for every kernel, and for the oldest and the newest as each other's server.
@@ -47,6 +47,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "work", together: false, machines: &[V40, NEW_V41], run: work },
     Scenario { name: "crash", together: false, machines: &[V40, NEW_V42], run: crash },
     Scenario { name: "pools", together: false, machines: &[V42], run: pools },
+    Scenario { name: "stranded", together: false, machines: &[V42], run: stranded::lock_stays_closed },
     Scenario { name: "nocto", together: false, machines: &[V42], run: nocto::a_job_succeeds_once },
     Scenario { name: "records", together: false, machines: &[V42], run: records },
     Scenario { name: "relock", together: false, machines: OLD, run: relock::tight },
