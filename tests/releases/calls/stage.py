@@ -96,6 +96,9 @@ class Daemon:
         with suppress(ProcessLookupError):
             os.kill(self.process.pid, signal.SIGKILL)
         await self.ended()
+        # The keeper shares the pipe, which asyncio closes only at its end.
+        assert self.process.stdout
+        await self.process.stdout.read()
 
 
 @dataclass
