@@ -76,6 +76,7 @@ impl Record {
             || self.needs_common_file() && self.node.another_may_hang_since(since_us)
             || self.others(all).any(|other| other.may_be_kept_since(all, since_us))
             || self.may_meet_queued_request(all, since_us)
+            || self.may_meet_misled_waiter(all, since_us)
             // docs/concepts/queue.md, "Limits": a waiter keeps its place during a lock delay.
             || rivals.iter().any(|other| other.is_waiting() && other.node.withholds_all_until_us() >= since_us.max(1))
     }
@@ -104,6 +105,26 @@ impl Record {
         let is_behind_one =
             |here: &Self| self.others(all).any(|other| waits_elsewhere(other) && other.may_be_ahead_of(here, all));
         self.others(all).any(|other| is_new_here(other) && is_behind_one(other))
+    }
+
+    /// Whether it is a try, and a waiter at its daemon has queued behind one that had just left
+    /// another daemon (docs/concepts/queue.md, "Limits").
+    fn may_meet_misled_waiter(&self, all: &[Self], since_us: u64) -> bool {
+        if !self.is_try() || self.part.mode == Mode::Pool {
+            return false;
+        }
+        let waited_here = |here: &Self| {
+            here.node == self.node
+                && !here.is_try()
+                && here.answered_us >= since_us
+                && here.may_be_there_since(since_us)
+        };
+        let was_in_its_way = |here: &Self, other: &Self| {
+            let both_share = here.part.mode == Mode::Shared && other.part.mode == Mode::Shared;
+            let is_news = other.answered_us.saturating_add(NEWS_US_MAX) >= since_us;
+            other.node != self.node && !other.is_try() && !both_share && is_news && other.may_be_ahead_of(here, all)
+        };
+        self.others(all).any(|here| waited_here(here) && self.others(all).any(|other| was_in_its_way(here, other)))
     }
 
     /// Whether it needs a file that all daemons lock in turn.
