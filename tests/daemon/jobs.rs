@@ -1,6 +1,7 @@
 //! Sessions within others, at one daemon and at several.
 
-use std::fs;
+use std::time::Duration;
+use std::{fs, thread};
 
 use distrilock_testing::queue::{enqueue, granted};
 use distrilock_testing::{Daemon, Manager, V1, eventually};
@@ -106,6 +107,32 @@ fn only_the_key_of_a_holder_passes() {
         assert_eq!(inner(&address, &[&wrong]).request(read.clone())["error"], "busy");
     }
     assert_eq!(inner(&address, &[&key]).request(read)["ok"], true);
+}
+
+/// The inner session's daemon last read the boards while the job still had the lock.
+#[test]
+fn a_hold_that_ended_at_another_daemon_passes_no_pause() {
+    let [one, other] = with_pools(&["rigs"]);
+    let third = Daemon::setup().directory(one.directory()).start();
+    let (mut outer, key) = outer(&one.tcp(), json!({"lock": "db", "mode": "shared"}));
+    let shows_holder = |daemon: &Daemon, question: &Value| {
+        V1::connect(&daemon.tcp()).request(question.clone()).to_string().contains(r#""session":"#)
+    };
+    let list = json!({"op": "list", "all": true});
+    eventually("the third daemon shows the hold", || shows_holder(&third, &list));
+    // Unlike a list, a peek causes only one reading.
+    let peek = json!({"op": "peek", "lock": "db", "all": true});
+    eventually("the other daemon shows the hold", || shows_holder(&other, &peek));
+    outer.request(json!({"op": "bye"}));
+    eventually("the hold has left its board", || !shows_holder(&third, &list));
+    // A reading is fresh for 1.5 s, and to ask the daemon about its age would renew it.
+    thread::sleep(Duration::from_millis(1600));
+
+    let pause = json!({"op": "configure", "changes": [{"do": "pause", "name": "db", "reason": "freeze"}]});
+    assert_eq!(V1::connect(&other.tcp()).request(pause)["ok"], true);
+    let acquire = json!({"op": "acquire", "lock": "db", "mode": "shared", "wait_ms": 1500});
+    let reply = inner(&other.tcp(), &[&key]).request(acquire);
+    assert_eq!((&reply["error"], &reply["paused"]), (&json!("timeout"), &json!(true)), "{reply}");
 }
 
 /// Siblings that want the same lock take turns.

@@ -28,7 +28,7 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use crate::access::{Access, Identity};
-use crate::base::clock::now_ms;
+use crate::base::clock::{millis, now_ms};
 use crate::base::duty_cycle::DutyCycle;
 use crate::base::spawn;
 use crate::daemon::locks::jobs::Enclosing;
@@ -257,6 +257,7 @@ impl Deadlocks {
             boards: &remote_waits,
             pools: &pools,
             read,
+            read_age_ms: read.map_or(0, |read| millis(read.elapsed())),
             now_ms,
             access: &self.access,
             identity: &|session| self.identity(session),

@@ -27,7 +27,7 @@ use super::graph::{Graph, Node};
 use crate::access::{Access, Identity};
 use crate::daemon::locks::jobs::Enclosing;
 use crate::daemon::views::waits::{Party, RemoteWaits, Wait, Waits};
-use crate::limits::{DEADLOCK_CONFIRM_MS, RELEASE_GRACE_MS};
+use crate::limits::{BOARD_FRESH_MS, DEADLOCK_CONFIRM_MS, RELEASE_GRACE_MS};
 use distrilock_engine::deadlock::{Deadlock, Holder, Selections, can_join, leave_no_room};
 use distrilock_engine::pool::Pools;
 use distrilock_engine::{Asked, DeadlockKind, SessionId, Withdrawal};
@@ -55,6 +55,8 @@ pub(super) struct Evidence<'a> {
     pub(super) pools: &'a Pools,
     /// When the boards were read, which tells one reading from another. `None` if they were not.
     pub(super) read: Option<Instant>,
+    /// How long before `now_ms` that was. Boards are read only on demand, so it can be days.
+    pub(super) read_age_ms: u64,
     pub(super) now_ms: u64,
     pub(super) access: &'a Access,
     pub(super) identity: &'a dyn Fn(SessionId) -> Identity,
@@ -193,7 +195,7 @@ impl<'a> Review<'a> {
                 let why = Withdrawal::Deadlock(held_around(&wait.lock).into(), DeadlockKind::HeldAround);
                 self.remedies.push(Remedy::Refuse(asked(session, wait), why));
             }
-        } else if !is_nested_rank(wait.rank, wait.since_ms) && self.may_join(session, wait, &holds) {
+        } else if !is_nested_rank(wait.rank, wait.since_ms) && self.may_join(graph, session, wait, &holds) {
             // A request that has the rank of a nested one already needs no promotion.
             self.remedies.push(Remedy::Promote(asked(session, wait)));
         }
@@ -219,11 +221,18 @@ impl<'a> Review<'a> {
 
     /// Whether a waiting session could hold the lock beside an enclosing one that lets it pass the
     /// other waiters.
-    fn may_join(&self, session: SessionId, wait: &Wait, holds: &[(Enclosing, Holder)]) -> bool {
+    ///
+    /// A promotion needs no confirmation, and passes pauses too. So a hold at another daemon does not
+    /// count if the reading was already out of date when the request came: it may have ended long ago.
+    fn may_join(&self, graph: &Graph<'_>, session: SessionId, wait: &Wait, holds: &[(Enclosing, Holder)]) -> bool {
         let extent = wait.extent();
         let evidence = self.evidence;
+        let waited_ms = evidence.now_ms.saturating_sub(wait.since_ms);
+        let is_reading_current = evidence.read_age_ms <= waited_ms + BOARD_FRESH_MS;
         holds.iter().any(|(outer, holder)| {
-            can_join(holder, extent)
+            let is_own = graph.node(outer.session).board.is_none();
+            (is_own || is_reading_current)
+                && can_join(holder, extent)
                 && outer.lets_pass(evidence.access, &(evidence.identity)(session), &wait.lock, extent)
         })
     }
@@ -301,9 +310,9 @@ mod tests {
             let boards = &[RemoteWaits { node: "db2".into(), written_ms, behind_ms: 0, waits }];
             let (read, now_ms) = (Some(begun + Duration::from_secs(*second)), 10_000 + second * 1000);
             let (pools, identity) = (&Pools::new(), &|_| Identity::default());
-            !suspicions
-                .review(&Evidence { own: &own, boards, pools, read, now_ms, access: &access, identity })
-                .is_empty()
+            let evidence =
+                Evidence { own: &own, boards, pools, read, read_age_ms: 0, now_ms, access: &access, identity };
+            !suspicions.review(&evidence).is_empty()
         })
     }
 
@@ -327,6 +336,33 @@ mod tests {
             let own = serde_json::from_value(json!({"daemon": 1, "sessions": [other, outer, inner]})).unwrap();
             assert_eq!(Graph::new(&own, &[]).deadlocks(&Pools::new()).len(), count, "{encloses} {has_deadline}");
         }
+    }
+
+    /// A reading that was fresh when the request came stays good enough, however long that waits.
+    #[test]
+    fn an_old_reading_promotes_nobody() {
+        let hold = json!({"lock": "a", "mode": "Shared", "slots": 0, "since_ms": 0});
+        let wait = json!({"lock": "a", "mode": "Shared", "take": 0, "since_ms": 60_000, "request": 0, "rank": 60_000});
+        let outer = json!({"session": 1, "holds": [hold], "job": {"identity": 0, "key": [7, "all"]}});
+        let inner = json!({"session": 2, "waits": [wait], "job": {"identity": 0, "within": [7]}});
+        let own = waits(1, &inner);
+        let boards = [RemoteWaits { node: "db2".into(), written_ms: 0, behind_ms: 0, waits: waits(5, &outer) }];
+        let is_promoted = |read_age_ms| {
+            let evidence = Evidence {
+                own: &own,
+                boards: &boards,
+                pools: &Pools::new(),
+                read: Some(Instant::now()),
+                read_age_ms,
+                now_ms: 65_000,
+                access: &Access::without_rules(),
+                identity: &|_| Identity::default(),
+            };
+            matches!(Suspicions::default().review(&evidence)[..], [Remedy::Promote(_)])
+        };
+        assert!(is_promoted(0));
+        assert!(is_promoted(5000 + BOARD_FRESH_MS));
+        assert!(!is_promoted(5001 + BOARD_FRESH_MS));
     }
 
     /// The board of a daemon that hangs refuses nobody, nor does a session that keeps asking again.
