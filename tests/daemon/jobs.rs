@@ -232,7 +232,7 @@ fn cycles_across_daemons() {
         vec![job(&one, lock("p"), &[lock("q"), lock("r")]), job(&other, json!({"locks": ["q", "r"]}), &[lock("p")])],
     ];
     cycles[2].push((None, enqueue(V1::connect(&other.tcp()), "db", json!({})), Vec::new()));
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         let begin = |(outer, inner, wants): (Option<V1>, V1, Vec<Value>)| {
             let mut inner = wants.into_iter().fold(inner, ask);
             scope.spawn(move || {
@@ -379,13 +379,13 @@ fn cycles_through_members() {
         if outer.is_none() {
             inner.ping();
         }
-        std::thread::spawn(move || {
+        thread::spawn(move || {
             let reply = inner.receive();
             drop((inner, outer));
             reply
         })
     };
-    let errors = |threads: Vec<std::thread::JoinHandle<Value>>| {
+    let errors = |threads: Vec<thread::JoinHandle<Value>>| {
         let replies = threads.into_iter().map(|thread| thread.join().expect("it has a reply"));
         Vec::from_iter(replies.filter_map(|reply| reply.get("error").cloned()))
     };
