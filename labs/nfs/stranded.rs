@@ -1,5 +1,5 @@
-//! A daemon restarts while its host is cut off, and a call hangs on the file of a lock that is held.
-//! That lock cannot be handed over, so the keeper of the old process has to keep it.
+//! A daemon restarts while its host is cut off, and a call hangs on the file of a lock that is
+//! held. That lock cannot be handed over, so the keeper of the old process has to keep it.
 
 use std::fs;
 use std::thread;

@@ -1,5 +1,5 @@
-//! A scene that random seeds reach too seldom: a daemon restarts while a call hangs on the file of a
-//! lock that a job holds. That lock cannot be handed over, and has to stay closed all the same.
+//! A scene that random seeds reach too seldom: a daemon restarts while a call hangs on the file of
+//! a lock that a job holds. That lock cannot be handed over, and has to stay closed all the same.
 
 use kernel::host::{self, Host};
 use kernel::process;

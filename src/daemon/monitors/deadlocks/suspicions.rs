@@ -222,8 +222,9 @@ impl<'a> Review<'a> {
     /// Whether a waiting session could hold the lock beside an enclosing one that lets it pass the
     /// other waiters.
     ///
-    /// A promotion needs no confirmation, and passes pauses too. So a hold at another daemon does not
-    /// count if the reading was already out of date when the request came: it may have ended long ago.
+    /// A promotion needs no confirmation, and passes pauses too. So a hold at another daemon does
+    /// not count if the reading was already out of date when the request came: it may have ended
+    /// long ago.
     fn may_join(&self, graph: &Graph<'_>, session: SessionId, wait: &Wait, holds: &[(Enclosing, Holder)]) -> bool {
         let extent = wait.extent();
         let evidence = self.evidence;

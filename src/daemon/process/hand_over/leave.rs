@@ -126,8 +126,8 @@ pub(in crate::daemon::process) async fn hand_over(
     Ok(Count { sessions, locks, ended, stranded: stranded_holders.len() })
 }
 
-/// Counts the open sessions that hold a lock of `state` or a stranded one, but whose connections are
-/// missing from `state`. That happens if a session's thread is held up.
+/// Counts the open sessions that hold a lock of `state` or a stranded one, but whose connections
+/// are missing from `state`. That happens if a session's thread is held up.
 fn holders_left_behind(shared: &Shared, state: &State, stranded_holders: &BTreeSet<SessionId>) -> usize {
     let handed: BTreeSet<SessionId> = state.connections.iter().map(HandedConnection::session).collect();
     let mut holders = stranded_holders.clone();
