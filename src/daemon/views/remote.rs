@@ -77,7 +77,7 @@ impl RemoteLocks {
         Some(holder)
     }
 
-    fn age_ms(&self) -> u64 {
+    pub(crate) fn age_ms(&self) -> u64 {
         self.read.map_or(0, |read| millis(read.elapsed()))
     }
 

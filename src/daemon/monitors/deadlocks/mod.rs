@@ -28,7 +28,7 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use crate::access::{Access, Identity};
-use crate::base::clock::{millis, now_ms};
+use crate::base::clock::now_ms;
 use crate::base::duty_cycle::DutyCycle;
 use crate::base::spawn;
 use crate::daemon::locks::jobs::Enclosing;
@@ -241,13 +241,13 @@ impl Deadlocks {
         let own = Waits::read(&self.locks, page);
         let now_ms = now_ms();
         let needs_boards = own.sessions.iter().any(|party| party.is_entangled() && self.needs_boards(party, now_ms));
-        let (remote_waits, read) = if needs_boards {
+        let (remote_waits, read, read_age_ms) = if needs_boards {
             // Keep only the waits, and drop the reading at once: the thread of the boards blocks
             // until nobody refers to its previous reading.
             let remote = boards();
-            (Arc::clone(&remote.waits), remote.read)
+            (Arc::clone(&remote.waits), remote.read, remote.age_ms())
         } else {
-            (Arc::default(), None)
+            (Arc::default(), None, 0)
         };
         let parties = remote_waits.iter().flat_map(|board| &board.waits.sessions).chain(&own.sessions);
         let waits_for_pools = parties.flat_map(|party| &party.waits).filter(|wait| wait.mode == Mode::POOL);
@@ -257,7 +257,7 @@ impl Deadlocks {
             boards: &remote_waits,
             pools: &pools,
             read,
-            read_age_ms: read.map_or(0, |read| millis(read.elapsed())),
+            read_age_ms,
             now_ms,
             access: &self.access,
             identity: &|session| self.identity(session),
