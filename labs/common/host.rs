@@ -190,7 +190,7 @@ impl Host {
     pub(crate) fn daemon_as(&self, report: &Report, uid: Option<u32>, directory: &str, flags: &[&str]) -> Node {
         let mut node = self.spawn(report, uid, directory, flags);
         let deadline = Instant::now() + TIMEOUT;
-        while V1::try_connect(&node.address).is_err() {
+        while !serves(&node.address, TIMEOUT) {
             let ended = node.child.try_wait().expect("it is our child");
             assert!(ended.is_none(), "{}: the daemon ended: {ended:?}: {}", self.name, node.said());
             assert!(Instant::now() < deadline, "{}: the daemon does not serve: {}", self.name, node.said());
@@ -217,7 +217,9 @@ impl Host {
                 Some(status) if status.code().is_some_and(|code| code != 0) => return Ok(node.said()),
                 Some(status) => return Err(format!("{status}: {}", node.said())),
                 None if Instant::now() > deadline => return Err(format!("it runs: {}", node.said())),
-                None if serves(&node.address) => return Err(format!("it serves: {}", node.said())),
+                None if serves(&node.address, Duration::from_millis(500)) => {
+                    return Err(format!("it serves: {}", node.said()));
+                }
                 None => thread::sleep(Duration::from_millis(10)),
             }
         }
@@ -273,11 +275,12 @@ impl Drop for Host {
     }
 }
 
-/// Whether a daemon answers. Its socket is there before.
-fn serves(address: &str) -> bool {
+/// Whether a daemon answers within this time. It has its socket before it has opened the lock
+/// directory, which takes the whole grace period if the file server has just restarted.
+fn serves(address: &str, timeout: Duration) -> bool {
     V1::try_connect(address).is_ok_and(|mut session| {
-        let short = session.stream().set_read_timeout(Some(Duration::from_millis(500)));
-        short.is_ok() && session.try_request(json!({"op": "ping"})).is_ok()
+        let is_limited = session.stream().set_read_timeout(Some(timeout)).is_ok();
+        is_limited && session.try_request(json!({"op": "ping"})).is_ok()
     })
 }
 
