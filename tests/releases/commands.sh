@@ -117,3 +117,5 @@ distrilock run --silence-max 1m free echo ran
 distrilock cert ca tls >/dev/null && distrilock cert client tls web1 >/dev/null && distrilock cert list tls | grep -c 'web1 .*valid'
 distrilock cert renew tls >/dev/null && distrilock cert retire tls web1 >/dev/null && distrilock cert list tls | grep -c revoked
 distrilock token ci --tls-dir tokens --daemon db1 >/dev/null && distrilock token revoke ci --tls-dir tokens >/dev/null
+distrilock run --once-for v1 forced echo ran; distrilock run --once-for v1 --force forced echo again
+(distrilock lock --fd 9 verified || exit; distrilock verify --fd 9 >/dev/null && echo held) 9>/dev/null

@@ -89,8 +89,9 @@ fn directories_of_each_release() {
         let record = json(&release, FILE);
         let directory = tempfile::tempdir().expect("a folder");
         restore(directory.path(), &record);
-        // Without a job on the moved member, its pause would end before the settings are compared.
-        let _job = hold_file(&directory.path().join("staging.lck"));
+        // Without jobs on the moved members, their pauses would end before the settings are
+        // compared.
+        let _jobs = ["staging.lck", "train.lck"].map(|file| hold_file(&directory.path().join(file)));
         let daemon = Daemon::setup().directory(directory.path()).tcp("127.0.0.1:0").start();
         let mut session = V1::connect(&daemon.tcp());
         // Only a recorded keeper file delays a name, and only one of the killed daemon.
@@ -168,6 +169,30 @@ fn moved_members_wait_for_their_job() {
             let grant = take(&mut session, pool, 60_000);
             assert_eq!(grant["ok"], true, "{pool}: {grant}");
         }
+    }
+}
+
+fn on_host(address: &str, host: &str) -> V1 {
+    let mut session = V1::connect(address);
+    assert_eq!(session.request(json!({"op": "hello", "version": 1, "host": host}))["ok"], true);
+    session
+}
+
+/// A release has removed `gpu1` from a pool while a job on db1 had it. Another pool's `gpu1` stays
+/// closed to that host until the job has ended, and open to other hosts.
+#[test]
+fn namesakes_stay_closed_to_the_host_of_a_job() {
+    for (directory, _) in restored_with("namesake") {
+        let job = hold_file(&directory.path().join("train.lck"));
+        let daemon = Daemon::setup().directory(directory.path()).tcp("127.0.0.1:0").start();
+        let mut other_host = on_host(&daemon.tcp(), "db2");
+        assert_eq!(take(&mut other_host, "infer", 60_000)["ok"], true);
+        other_host.release("infer");
+        let mut same_host = on_host(&daemon.tcp(), "db1");
+        let refusal = take(&mut same_host, "infer", 0);
+        assert!(refusal.to_string().contains("from train"), "{refusal}");
+        drop(job);
+        assert_eq!(take(&mut same_host, "infer", 60_000)["ok"], true);
     }
 }
 
@@ -300,6 +325,18 @@ fn record_moves(session: &mut V1) {
     ]));
 }
 
+/// Takes `gpu1` out of one of two pools that list it, while this session has it from there.
+fn record_namesake(session: &mut V1) {
+    session.configure(&json!([{"do": "set", "name": "train", "members": [{"name": "gpu1"}, {"name": "gpu2"}]}]));
+    assert_eq!(take(session, "train", 0)["members"][0]["name"], "gpu1");
+    session.configure(&json!([{"do": "set", "name": "infer", "members": [{"name": "gpu1"}]}]));
+    session.configure(&json!([{"do": "remove", "name": "train", "members": ["gpu1"]}]));
+    assert!(comes_true(|| {
+        let settings = session.request(json!({"op": "settings", "lock": "infer"}));
+        settings.to_string().contains("hosts other than db1")
+    }));
+}
+
 /// Runs the job `daily` with the release's own command, which decides what the record says.
 fn record_calendar_run(session: &mut V1, socket: &str) -> Value {
     let mut command = Command::new(old("distrilock"));
@@ -336,6 +373,7 @@ fn record_the_lock_directory() {
     let keys = record_keys(&socket);
     record_removed_pool(&mut session);
     record_moves(&mut session);
+    record_namesake(&mut session);
     let changes = json!([
         {"do": "set", "name": "rig", "members": [{"name": "rig1", "labels": {"board": "x86"}}, {"name": "rig2"}]},
         {"do": "policy", "name": "rig", "fixed_order": true, "pause_after": 3},
@@ -366,7 +404,8 @@ fn record_the_lock_directory() {
     let record = json!({
         "fence": fence, "stamps": stamps, "ends": ends, "boards": boards, "settings": settings,
         "calendar": calendar, "next_member": next_member, "moves": true, "files": files,
-        "keys": keys, "removed_pool": true, "authority": fs::read_to_string(authority.file()).expect("it is there"),
+        "keys": keys, "removed_pool": true, "namesake": true,
+        "authority": fs::read_to_string(authority.file()).expect("it is there"),
     });
     write(FILE, &format!("{record:#}\n"));
 }

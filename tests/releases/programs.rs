@@ -20,6 +20,8 @@ mod of_6445cd9;
 mod of_733e07b;
 #[path = "ba8b48c/program.rs"]
 mod of_ba8b48c;
+#[path = "c4ab0a0/program.rs"]
+mod of_c4ab0a0;
 #[path = "c904673/program.rs"]
 mod of_c904673;
 #[path = "e94881a/program.rs"]
@@ -29,12 +31,13 @@ mod of_ff3406f;
 
 type Program = fn(&str) -> Result<(), Box<dyn Error>>;
 
-const PROGRAMS: [(&str, Program); 8] = [
+const PROGRAMS: [(&str, Program); 9] = [
     ("39eaa90", of_39eaa90::run),
     ("45db90f", of_45db90f::run),
     ("6445cd9", of_6445cd9::run),
     ("733e07b", of_733e07b::run),
     ("ba8b48c", of_ba8b48c::run),
+    ("c4ab0a0", of_c4ab0a0::run),
     ("c904673", of_c904673::run),
     ("e94881a", of_e94881a::run),
     ("ff3406f", of_ff3406f::run),

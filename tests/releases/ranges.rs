@@ -9,6 +9,8 @@ mod of_45db90f;
 mod of_6445cd9;
 #[path = "ba8b48c/ranges.rs"]
 mod of_ba8b48c;
+#[path = "c4ab0a0/ranges.rs"]
+mod of_c4ab0a0;
 #[path = "c904673/ranges.rs"]
 mod of_c904673;
 #[path = "ff3406f/ranges.rs"]
@@ -47,7 +49,7 @@ macro_rules! impl_bytes {
     )*};
 }
 
-impl_bytes!(of_6445cd9, of_45db90f, today);
+impl_bytes!(of_6445cd9, of_45db90f, of_c4ab0a0, today);
 
 /// Each range of a module: as it is, as it is on CephFS, and as it is understood when found there.
 macro_rules! ranges {
@@ -68,8 +70,10 @@ macro_rules! ranges {
 
 #[test]
 fn each_release_locks_the_same_bytes() {
-    assert_eq!(crate::recorded::releases_with("ranges.rs").len(), 5, "each one is compared here");
+    assert_eq!(crate::recorded::releases_with("ranges.rs").len(), 6, "each one is compared here");
     let of_pools = [today::GUARDS.pair(), today::places(&(3..70_000)).pair()];
+    assert_eq!(ranges!(of_c4ab0a0), ranges!(today));
+    assert_eq!([of_c4ab0a0::GUARDS.pair(), of_c4ab0a0::places(&(3..70_000)).pair()], of_pools);
     assert_eq!(ranges!(of_45db90f), ranges!(today));
     assert_eq!([of_45db90f::GUARDS.pair(), of_45db90f::places(&(3..70_000)).pair()], of_pools);
     assert_eq!(ranges!(of_6445cd9), ranges!(today));
