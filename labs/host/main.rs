@@ -122,6 +122,7 @@ fn a_file_system_that_is_read_only() {
     let said = Daemon::setup().directory(mount.path()).start_refused().to_lowercase();
     assert!(said.contains(&*mount.path().to_string_lossy().to_lowercase()), "{said}");
     assert!(said.contains("read-only"), "{said}");
+    assert!(said.contains("readwritepaths=") && said.contains("mount it read-write"), "{said}");
 }
 
 /// A frozen file system, which answers no write until it thaws at the end.

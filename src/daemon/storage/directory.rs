@@ -325,7 +325,9 @@ fn check_writable(directory: &Path) -> Result<(), DirectoryError> {
         Err(error) => return Err(untrusted(directory, error)),
     }
     let remedy = match errno {
-        Errno::EROFS => "mount it read-write",
+        // ProtectSystem= shows a service read-only mounts of writable file systems
+        // (systemd.exec(5)).
+        Errno::EROFS => "under systemd, add it to the unit's ReadWritePaths=; otherwise mount it read-write",
         _ => "run this as the user that it belongs to, or fix its owner or mode",
     };
     Err(unusable(directory, "cannot be written", errno.into(), remedy))
