@@ -183,8 +183,7 @@ impl CommandError {
                 AcquireError::Disconnected(ended) | AcquireError::Lost(LostError::Disconnected(ended)) => {
                     format!("{ended}; server: {server}")
                 }
-                // `closing` also answers at a drained daemon and after a kick. Only its message
-                // says which it is.
+                // `closing` also answers at a drained daemon. Only its message says which it is.
                 AcquireError::Closing { message, .. } => {
                     let cause = message.strip_suffix("; connect again").unwrap_or(message);
                     format!("{cause}; server: {server}")

@@ -147,7 +147,9 @@ fn a_kick_waits_for_a_holder_that_cannot_be_reached() {
     let _running = place.run(&place.proxy.address(), &[], WORKS);
     place.proxy.stall(true);
     let said = place.kick(&[]);
-    assert!(said.contains("it has 10 s to stop, or until its own deadline") && !said.contains("overlap"), "{said}");
+    let latest = said.split_once(" stopped, and in ").and_then(|(_, rest)| rest.split_once(" s at the latest"));
+    let latest_s: f64 = latest.expect(&said).0.parse().expect(&said);
+    assert!(latest_s > 10.0 && !said.contains("overlap"), "its own deadline comes before its 10 s: {said}");
 }
 
 /// A frozen job is kicked, and thawed when only the margin is left: it gets no time to clean up.

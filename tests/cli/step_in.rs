@@ -357,20 +357,199 @@ fn a_reservation_does_not_stop_its_owner() {
     assert!(!daily.err().contains("a freeze"), "{}", daily.err());
 }
 
-/// `kick` cannot extend the time after which `run` kills its job, and says so.
+/// `kick` ends a job under `run`, and can only tell a program that holds the lock itself.
 #[test]
-fn a_kick_says_how_long_a_job_has() {
+fn a_kick_says_whether_it_ends_the_holder() {
     let place = Administered::over(None);
-    for (name, options, time) in [
-        ("a", &[][..], "after its --kill-after (5 s by default), and within 8 s"),
-        ("b", &["--after", "30s"], "after its --kill-after (5 s by default), and within 28 s"),
-        ("c", &["--after", "1s"], "is killed at once"),
-    ] {
-        let mut holder = V1::connect(&place.daemon.tcp());
-        holder.acquire(name);
-        let (code, said) = place.says(&[&["kick", name, "--reason", "hangs"], options].concat());
-        assert!(code == 0 && said.contains(time), "{said}");
+    let job = holding(&place.socket, &["job"]);
+    let (code, said) = place.says(&["kick", "job", "--reason", "hangs"]);
+    assert!(code == 0 && said.contains("\nits job (pid ") && said.contains(") is ended by distrilock"), "{said}");
+    let words: Vec<&str> = said.split_whitespace().collect();
+    let times = words.windows(2).filter(|pair| pair[0].parse::<f64>().is_ok() && pair[1].len() <= 3);
+    assert_eq!(times.filter(|pair| pair[1] != "on").count(), 1, "{said}");
+    assert_eq!(ended_with(job), 74);
+
+    for by_session in [false, true] {
+        let name = format!("program-{by_session}");
+        let mut program = V1::connect(&place.daemon.tcp());
+        let welcome = program.request(json!({"op": "hello", "host": "db7", "pid": 4242}));
+        let session = welcome["session"].as_str().unwrap();
+        program.acquire(&name);
+        let (code, said) = place.says(&["kick", if by_session { session } else { &name }, "--reason", "hangs"]);
+        assert!(code == 0 && said.starts_with(&format!("told session {session}\n")), "{said}");
+        assert!(said.contains("its program (pid 4242 on db7) holds the lock itself"), "{said}");
     }
+}
+
+/// A daemon up to 0.8 does not say which kind of holder it has told.
+#[test]
+fn a_kick_does_not_guess_the_kind_of_a_holder() {
+    let daemon = Scripted::start(|request| match request["op"].as_str() {
+        Some("list") => json!({"ok": true, "locks": [], "more": false}),
+        _ => json!({"ok": true, "sessions": ["s-3"], "after_ms": 10_000}),
+    });
+    let kick = ended(command(daemon.server(), &["kick", "s-3", "--reason", "hangs"]));
+    assert!(kick.code() == 0 && kick.out.contains("too old to say whether"), "{}{}", kick.out, kick.err);
+}
+
+/// A job that has its lock, and works until it is ended.
+fn holding(server: &str, lock: &[&str]) -> Running {
+    let job = Running::start(command(server, &[&["run"], lock, &["sh", "-c", "echo held; exec sleep 1001"]].concat()));
+    job.says("held");
+    job
+}
+
+fn ended_with(mut job: Running) -> i32 {
+    job.end().code()
+}
+
+/// The session of the only waiter for a lock, once there is one.
+fn waiter_for(place: &Administered, lock: &str) -> String {
+    let waiter = || {
+        let peeked: Value = serde_json::from_str(&place.says(&["peek", "--json", lock]).1).expect("a lock as JSON");
+        peeked["waiters"][0]["session"].as_str().map(str::to_owned)
+    };
+    eventually("it waits", || waiter().is_some());
+    waiter().expect("it still waits")
+}
+
+/// For how long the first of a lock's `sessions`, its holders or its waiters, has been there.
+fn age_ms(place: &Administered, lock: &str, sessions: &str) -> Option<u64> {
+    let peeked: Value = serde_json::from_str(&place.says(&["peek", "--json", lock]).1).expect("a lock as JSON");
+    peeked[sessions][0]["since_ms"].as_u64()
+}
+
+/// A kick is no outage, whether the daemon refuses the wait or closes the connection at once.
+#[test]
+fn a_kicked_waiter_stays_out() {
+    let place = Administered::over(None);
+    let mut holder = V1::connect(&place.daemon.tcp());
+    holder.acquire("x");
+    for (options, after) in [
+        (&[][..], "10"),
+        (&["--retry", "1h"], "10"),
+        (&["--retry", "1h"], "0"),
+        (&["--retry=1h", "--once-per=1d"], "10"),
+    ] {
+        let mut job = Running::start(command(&place.socket, &[&["run"], options, &["x", "echo", "ran"]].concat()));
+        let session = waiter_for(&place, "x");
+        // The history leaves out short waits.
+        eventually("it has waited for a second", || age_ms(&place, "x", "waiters") > Some(1000));
+        assert_eq!(place.says(&["kick", &session, "--reason", "not tonight", "--after", after]).0, 0);
+        let run = job.end();
+        assert_eq!((run.code(), run.out.as_str()), (74, ""), "{options:?}: {}", run.err);
+        assert!(run.err.contains("not tonight") && !run.err.contains("again"), "{}", run.err);
+    }
+    let history = || place.says(&["history", "x"]).1;
+    eventually("the history has the kicks", || history().matches("ended the session: not tonight").count() == 4);
+}
+
+/// `elect` stands again after every loss, so also after a kick of its wait.
+#[test]
+fn a_kicked_candidate_stands_again() {
+    let place = Administered::over(None);
+    let mut holder = V1::connect(&place.daemon.tcp());
+    holder.acquire("x");
+    let candidate = Running::start(command(&place.socket, &["elect", "x", "sh", "-c", "echo leads; exec sleep 1001"]));
+    assert_eq!(place.says(&["kick", &waiter_for(&place, "x"), "--reason", "not now"]).0, 0);
+    eventually("it says why", || candidate.err().contains("not now"));
+    holder.release("x");
+    candidate.says("leads");
+}
+
+/// A named daemon is asked even if it shows nothing, and one that has two addresses only once.
+#[test]
+fn a_kick_asks_each_named_daemon() {
+    let place = Administered::over(None);
+    let folder = TempDir::new().unwrap();
+    let socket = format!("unix:{}", folder.path().join("socket").display());
+    let _hidden = Daemon::setup().directory(place.daemon.directory()).tcp(&socket).flag("--open", "--no-board").start();
+    let servers = format!("{},{},{socket}", place.socket, place.daemon.tcp());
+    for jobs in
+        [vec![holding(&place.socket, &["-s", "x"]), holding(&socket, &["-s", "x"])], vec![holding(&socket, &["y"])]]
+    {
+        let name = if jobs.len() == 2 { "x" } else { "y" };
+        let kick = ended(command(&servers, &["kick", name, "--reason", "hangs"]));
+        assert_eq!(
+            (kick.code(), kick.out.matches("told session").count()),
+            (0, jobs.len()),
+            "{}{}",
+            kick.out,
+            kick.err
+        );
+        for job in jobs {
+            assert_eq!(ended_with(job), 74);
+        }
+    }
+}
+
+/// A job has only just begun at a daemon that was not named, and shares its lock with one here.
+#[test]
+fn a_kick_that_misses_a_young_holder_fails() {
+    let place = Administered::over(None);
+    let other = Administered::over(Some(place.daemon.directory().to_owned()));
+    let here = holding(&place.socket, &["-s", "x"]);
+    let _there = holding(&other.socket, &["-s", "x"]);
+    // Daemons show a holder after a second. Their ages are not exact to the millisecond.
+    eventually("it has held for a moment", || age_ms(&other, "x", "holders") > Some(300));
+    let (code, said) = place.says(&["kick", "x", "--reason", "hangs"]);
+    assert!(code == 65 && said.contains("told session") && said.contains("on that host, run:"), "{code} {said}");
+    assert_eq!(ended_with(here), 74);
+}
+
+/// The job that gets a slot because of the kick is neither kicked nor reported as missed.
+#[test]
+fn a_kick_spares_the_next_holder_at_another_daemon() {
+    let place = Administered::over(None);
+    let other = Administered::over(Some(place.daemon.directory().to_owned()));
+    let first = holding(&place.socket, &["-N", "1", "x"]);
+    let next =
+        Running::start(command(&other.socket, &["run", "-N", "1", "x", "sh", "-c", "echo held; exec sleep 1001"]));
+    waiter_for(&other, "x");
+    let kick = ended(command(&format!("{},{}", place.socket, other.socket), &["kick", "x", "--reason", "hangs"]));
+    assert_eq!((kick.code(), kick.out.matches("told session").count()), (0, 1), "{}{}", kick.out, kick.err);
+    assert_eq!(ended_with(first), 74);
+    next.says("held");
+    assert!(!next.err().contains("hangs"), "{}", next.err());
+}
+
+/// A running job waits for one lock when the drain begins, and asks for more afterwards.
+#[test]
+fn a_drain_lets_a_job_finish_its_inner_runs() {
+    let place = Administered::over(None);
+    let mut holder = V1::connect(&place.daemon.tcp());
+    holder.acquire("tape");
+    let script = "set -e; \"$0\" run tape echo wrote; \"$0\" run --once-per 1d a \"$0\" run -n b echo finished";
+    let program = env!("CARGO_BIN_EXE_distrilock");
+    let mut job = Running::start(command(&place.socket, &["run", "nightly", "sh", "-c", script, program]));
+    waiter_for(&place, "tape");
+    let mut draining = Running::start(command(&place.socket, &["drain"]));
+    draining.says("grants nothing new");
+    assert_eq!(place.says(&["run", "new", "true"]).0, 68);
+    holder.release("tape");
+    let run = job.end();
+    assert_eq!((run.code(), run.out.as_str()), (0, "wrote\nfinished\n"), "{}", run.err);
+    assert_eq!(draining.end().code(), 0);
+}
+
+/// A holder gets further locks during a drain, but none after it has released its last one.
+#[test]
+fn a_drain_admits_a_session_only_while_it_holds() {
+    let place = Administered::over(None);
+    let (mut first, mut second) = (V1::connect(&place.daemon.tcp()), V1::connect(&place.daemon.tcp()));
+    first.acquire("a");
+    second.acquire("b");
+    assert_eq!(place.says(&["drain", "--wait", "0.1"]).0, 1);
+    first.acquire("c");
+    second.send(&json!({"id": "wait", "op": "acquire", "lock": "c", "wait_ms": null}));
+    second.ping();
+    second.release("b");
+    first.release("c");
+    let refused = second.receive();
+    assert!(refused["id"] == "wait" && refused["error"] == "closing", "{refused}");
+    first.release("a");
+    assert_eq!(first.request(json!({"op": "acquire", "lock": "a"}))["error"], "closing");
+    assert_eq!(place.says(&["drain"]).0, 0);
 }
 
 /// The lock directory fails, so another daemon may have a session `s-3` too.

@@ -14,7 +14,7 @@ use crate::cause::WithCause;
 use crate::connect::address::Server;
 use crate::connect::redial::Redial;
 use crate::driver::shared::{Handle, Shared};
-use crate::error::{DisconnectedError, RequestError};
+use crate::error::{DisconnectedError, LostError, RequestError};
 use crate::ops::kick::KickOutcome;
 use crate::ops::watch::Watch;
 use distrilock_protocol::name::LockName;
@@ -226,6 +226,14 @@ impl Client {
     #[must_use]
     pub fn ended(&self) -> Option<DisconnectedError> {
         self.shared().with(|session, _| session.ended().cloned())
+    }
+
+    /// Why the daemon has revoked this session, if it has. The daemon says that before it refuses
+    /// the session's waiting requests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn revocation(&self) -> Option<LostError> {
+        self.shared().with(|session, _| session.revocation())
     }
 
     /// Begins to acquire a lock; see [`Acquire`].

@@ -29,7 +29,7 @@ use crate::cli::options::AcquireOptions;
 use crate::cli::options::names::shown;
 use crate::cli::text::output::{self, escaped};
 use crate::cli::text::sessions;
-use distrilock_client::{AcquireError, Client, Held, LockName, WithCause};
+use distrilock_client::{AcquireError, Client, Held, LockName, LostError, WithCause};
 
 /// The pause before a daemon is tried again is this, doubled for each failed attempt.
 const RETRY_PAUSE_BASE: Duration = Duration::from_millis(50);
@@ -192,9 +192,11 @@ impl LockPlan<'_> {
     /// request then counts as a new one (docs/reference/distrilock.md).
     fn is_temporary(&self, error: &CommandError) -> bool {
         // `elect` retries for ever. It also does so on a host that the lock's settings do not list,
-        // since the list may change.
+        // since the list may change, and after a kick, as it does when it was the leader.
         let retries_for_ever = self.retry == Some(Duration::MAX);
-        error.is_outage() || (error.is_wrong_host() && retries_for_ever)
+        let is_kicked =
+            matches!(error, CommandError::Acquire { error: AcquireError::Lost(LostError::Revoked { .. }), .. });
+        error.is_outage() || (retries_for_ever && (error.is_wrong_host() || is_kicked))
     }
 
     /// Counts a failed attempt, and returns the pause before the next one. Returns `None` without
@@ -348,6 +350,14 @@ async fn explain_refusal(
     plan: &LockPlan<'_>,
     WithCause { error, cause, .. }: WithCause<AcquireError>,
 ) -> CommandError {
+    // The daemon refuses a kicked waiter as it does in a drain, or just closes the connection. But
+    // a kick is no outage: the job must stay out, whatever the user has chosen for outages.
+    if matches!(error, AcquireError::Closing { .. } | AcquireError::Disconnected(_))
+        && let Some(lost) = client.revocation()
+        && !lost.is_stop()
+    {
+        return CommandError::Acquire { server: client.server().clone(), error: AcquireError::Lost(lost), cause };
+    }
     let options = plan.options;
     let mut error = nesting::expired_if_limited(error, cause, plan);
     if let Some(name) = nesting::own_lock(&error, cause, options) {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::Locks;
 use super::mailbox::Notice;
-use distrilock_engine::Input;
 use distrilock_engine::limits::SHARDS;
+use distrilock_engine::{Input, SessionId};
 
 /// Whether the op `drain` stops new grants or allows them again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,9 +23,21 @@ impl Locks {
         self.draining.load(Ordering::SeqCst)
     }
 
-    /// When draining starts, every session gets a notice, and refuses its waiting requests. The
-    /// main thread posts the notices one shard of mailboxes at a time, so that its other tasks run
-    /// in between.
+    /// Whether a drain keeps a session from getting locks. It does not stop a job that is running,
+    /// which may need further locks to finish: a session that holds `own_locks` here, or that is
+    /// within a session that holds some.
+    #[must_use]
+    pub(crate) fn is_drained_for(&self, session: SessionId, own_locks: usize) -> bool {
+        if !self.is_draining() || own_locks > 0 {
+            return false;
+        }
+        let holds = |session| self.mailboxes.find(session).is_some_and(|mailbox| mailbox.facts.locks() > 0);
+        !self.jobs.enclosing(session, &self.mailboxes).iter().any(|outer| holds(outer.session))
+    }
+
+    /// When draining starts, every session gets a notice, and refuses its waiting requests unless
+    /// its job is running. The main thread posts the notices one shard of mailboxes at a time, so
+    /// that its other tasks run in between.
     pub(crate) fn set_draining(self: &Arc<Self>, drain: Drain) {
         let draining = drain == Drain::Start;
         let was_draining = self.draining.swap(draining, Ordering::SeqCst);

@@ -1,8 +1,8 @@
 //! [`Jobs`]: which sessions enclose which (decision 35). A job is a tree of sessions, as when one
 //! `distrilock run` starts another: the outer session has a key, and the inner one names that key.
 //!
-//! What is kept here can move a request up in its queue or have it refused. It never grants
-//! anything.
+//! What is kept here can move a request up in its queue, let it in during a drain, or have it
+//! refused. It never grants anything.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -70,15 +70,19 @@ impl Session {
         budgets.unanswered.change(old.unanswered as usize, new.unanswered as usize);
     }
 
+    pub(super) fn is_stopped_by_drain(&self) -> bool {
+        self.shared.locks.is_drained_for(self.id, self.held.len())
+    }
+
     pub(super) fn is_granted_nothing_new(&self) -> bool {
-        self.revoked.is_some() || self.shared.locks.is_draining()
+        self.revoked.is_some() || self.is_stopped_by_drain()
     }
 
     pub(super) fn refusal_of_anything_new(&self) -> Option<String> {
         if let Some(revoked) = &self.revoked {
             return Some(revoked.why.to_string());
         }
-        if self.shared.locks.is_draining() {
+        if self.is_stopped_by_drain() {
             return Some(DRAINING.into());
         }
         None

@@ -88,7 +88,8 @@ impl Session {
                 let reason = "closed to make room: it has not asked anything";
                 self.finish(End::Unused, CloseCode::Policy, reason, out);
             }
-            Notice::Draining => self.refuse_waits(),
+            Notice::Draining if self.is_stopped_by_drain() => self.refuse_waits(),
+            Notice::Draining => {}
             Notice::RulesChanged(after) => self.recheck_held_locks(after, out),
             Notice::HandOver => {
                 self.hands_over = true;

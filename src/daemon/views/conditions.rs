@@ -30,13 +30,20 @@ impl Conditions {
     /// Returns the conditions that apply now to a client whom every pause stops. Use
     /// [`Self::asked_by`] for a client that may be on the `allow` list of a pause.
     pub(crate) fn now(locks: &Locks) -> Self {
+        let mut conditions = Self::without_drain(locks);
+        if locks.is_draining() {
+            conditions.refusal = Some(Obstacle::new(CauseWord::Closing, DRAINING));
+        }
+        conditions
+    }
+
+    /// Like [`Self::now`], for a session that no drain stops.
+    pub(crate) fn without_drain(locks: &Locks) -> Self {
         let settings = &locks.name_settings;
         let table = settings.current();
         // As in the settings' `admission`, a silence stops no grant while no name has settings.
         let is_stale = settings.any() && settings.is_stale();
-        let refusal = if locks.is_draining() {
-            Some(Obstacle::new(CauseWord::Closing, DRAINING))
-        } else if let Some(fault) = table.fault() {
+        let refusal = if let Some(fault) = table.fault() {
             Some(Obstacle::new(CauseWord::Storage, fault))
         } else if is_stale {
             Some(Obstacle::new(CauseWord::Storage, STALE))

@@ -17,11 +17,15 @@ pub struct KickOutcome {
     /// Whether the kick's time may be over while a holder that cannot be reached still works. The
     /// next holder could then overlap with it.
     pub may_overlap: bool,
+    /// Those of the told sessions that belong to a command such as `distrilock run`, and enclose
+    /// its job. The others hold their locks themselves. `None` if the daemon does not say.
+    #[doc(hidden)]
+    pub enclosing: Option<Vec<String>>,
 }
 
 impl KickOutcome {
     pub(crate) fn new(reply: KickReply) -> Self {
         let free_within = Duration::from_millis(reply.after_ms_max.unwrap_or(reply.kicked.after_ms));
-        Self { told: reply.kicked, free_within, may_overlap: reply.may_overlap }
+        Self { told: reply.kicked, free_within, may_overlap: reply.may_overlap, enclosing: reply.enclosing }
     }
 }

@@ -134,8 +134,12 @@ impl ClientSession {
         }
     }
 
+    pub(crate) fn revocation(&self) -> Option<LostError> {
+        self.revoked.as_ref().map(|revoked| revoked.lost.clone())
+    }
+
     pub(crate) fn revoked_by_shutdown(&self) -> Option<LostError> {
-        self.revoked.as_ref().map(|revoked| revoked.lost.clone()).filter(LostError::is_stop)
+        self.revocation().filter(LostError::is_stop)
     }
 
     pub(super) fn send_release(&mut self, now: BootTime, names: &[LockName], to: Option<oneshot::Sender<ReplyResult>>) {

@@ -81,7 +81,7 @@ impl RecordedEvent {
                 (waited_ms, None, Some("replaced".to_owned()))
             }
             LockEvent::GaveUp { waited: Millis(waited_ms), why } => {
-                (waited_ms, None, Some(wait_end_text(why).to_owned()))
+                (waited_ms, None, Some(wait_end_text(why, who.revocation.as_deref())))
             }
         };
         let is_replaced = is_replaced || who.revocation.as_ref().is_some_and(|it| it.cause == Cause::Replacement);
@@ -113,12 +113,21 @@ fn hold_end_text(end: HoldEnd, revocation: Option<&Revocation>) -> String {
     }
 }
 
-fn wait_end_text(why: WaitEnd) -> &'static str {
-    match why {
-        WaitEnd::TimedOut => "timed out",
-        WaitEnd::Cancelled => "cancelled",
-        WaitEnd::Deadlock => "deadlock",
-        WaitEnd::SessionEnded => "session ended",
-        WaitEnd::Closing => "the daemon grants nothing new",
-    }
+/// Says how a wait has ended. The engine calls it `Closing` whether the daemon is drained or the
+/// session is revoked, so the revocation decides.
+fn wait_end_text(why: WaitEnd, revocation: Option<&Revocation>) -> String {
+    let text = match (why, revocation) {
+        (WaitEnd::Closing | WaitEnd::SessionEnded, Some(revocation)) if revocation.cause != Cause::Stop => {
+            if revocation.cause != Cause::Connection {
+                return revocation.to_string();
+            }
+            "session ended"
+        }
+        (WaitEnd::TimedOut, _) => "timed out",
+        (WaitEnd::Cancelled, _) => "cancelled",
+        (WaitEnd::Deadlock, _) => "deadlock",
+        (WaitEnd::SessionEnded, _) => "session ended",
+        (WaitEnd::Closing, _) => "the daemon grants nothing new",
+    };
+    text.to_owned()
 }

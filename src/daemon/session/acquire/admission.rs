@@ -188,9 +188,14 @@ impl Rules for Session {
         }
     }
 
-    /// The access rules or the allowed hosts may have changed during the wait, or the grant may not
-    /// fit into a reply.
+    /// A drain, the access rules or the allowed hosts may have changed during the wait, or the
+    /// grant may not fit into a reply.
     fn veto_part(&self, part: &Part) -> Option<Reason> {
+        // A drain spares the wait of a running job. If that job has ended since, the operator may
+        // have been told that nothing is held, and be about to stop the daemon.
+        if self.is_stopped_by_drain() {
+            return Some(Reason::Engine(Answer::Closing));
+        }
         let granted = Want { extent: Extent::new(part.mode, part.slots.count()), ..Want::PLAIN };
         if let Some(denial) = self.denial_of_lock(&part.lock, granted) {
             return Some(Reason::rule(ErrorWord::Denied, denial));

@@ -187,7 +187,7 @@ impl Session {
         let settings = &locks.name_settings;
         let asker = if settings.any() { locks.identity_for(&settings.current(), name, self.id) } else { None };
         let mut lock = self.in_the_way(name, answer);
-        let conditions = Conditions::now(locks).asked_by(asker);
+        let conditions = Conditions::without_drain(locks).asked_by(asker);
         conditions.apply(&mut lock, name);
 
         // Settings that are merely stale do not explain a holder or a timeout.

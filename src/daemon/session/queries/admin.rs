@@ -100,8 +100,13 @@ fn kick_reply(shared: &Shared, sessions: &[SessionId], revocation: &Revocation) 
     let longest = latest_end.since(clock::now());
     let after_ms_max = if longest > stop_time { Some(longest.0) } else { None };
     let sessions_total = if sessions.len() > LIST_SESSIONS_MAX { Some(sessions.len()) } else { None };
-    let sessions = sessions.iter().take(LIST_SESSIONS_MAX).map(SessionId::to_string).collect();
-    KickReply::new(Kicked { sessions, sessions_total, after_ms: stop_time.0 }, after_ms_max, may_overlap)
+    let listed = sessions.iter().take(LIST_SESSIONS_MAX);
+    let has_key = |session: &&SessionId| shared.locks.jobs.member(**session).is_some_and(|it| it.key.is_some());
+    let enclosing = listed.clone().filter(has_key).map(SessionId::to_string).collect();
+    let kicked = Kicked { sessions: listed.map(SessionId::to_string).collect(), sessions_total, after_ms: stop_time.0 };
+    let mut reply = KickReply::new(kicked, after_ms_max, may_overlap);
+    reply.enclosing = Some(enclosing);
+    reply
 }
 
 /// A daemon can revoke only its own sessions, so if another daemon has the holder, the message

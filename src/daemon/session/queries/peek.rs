@@ -119,11 +119,12 @@ fn conditions_for(caller: Caller<'_>, shared: &Shared, lock: &LockName) -> Condi
     if caller.require(shared, Right::Lock, Some(lock)).is_ok() {
         asker = shared.locks.identity_for(&shared.locks.name_settings.current(), lock, caller.id);
     }
-    let mut conditions = Conditions::now(&shared.locks).asked_by(asker);
     // A draining daemon refuses an acquire before it checks the host.
-    if let Some(wrong_host) = caller.wrong_host(shared, lock)
-        && !shared.locks.is_draining()
-    {
+    if shared.locks.is_drained_for(caller.id, caller.mailbox.facts.locks() as usize) {
+        return Conditions::now(&shared.locks).asked_by(asker);
+    }
+    let mut conditions = Conditions::without_drain(&shared.locks).asked_by(asker);
+    if let Some(wrong_host) = caller.wrong_host(shared, lock) {
         conditions.refusal = Some(Obstacle::new(CauseWord::WrongHost, wrong_host.message));
     }
     conditions

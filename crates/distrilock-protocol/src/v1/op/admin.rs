@@ -52,13 +52,17 @@ pub struct KickReply {
     /// stopped. The next holder could then overlap with it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_overlap: bool,
+    /// Those of the listed sessions that enclose a job, as that of `distrilock run` does. Daemons
+    /// up to 0.8 do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub enclosing: Option<Vec<String>>,
 }
 
 impl KickReply {
     /// A reply with these fields.
     #[must_use]
     pub fn new(kicked: Kicked, after_ms_max: Option<u64>, may_overlap: bool) -> Self {
-        Self { kicked, after_ms_max, may_overlap }
+        Self { kicked, after_ms_max, may_overlap, enclosing: None }
     }
 }
 

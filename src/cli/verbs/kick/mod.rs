@@ -13,37 +13,41 @@
 //! | `kick NAME` | [`kick_holders`] |
 //! | `kick POOL MEMBER` | [`kick_member`] |
 //!
+//! `other_daemons` finds and tells the holders elsewhere, and `report` words a success.
+//!
 //! To "tell" a session is to kick it: it is notified, and loses its locks when its time is over.
 //!
 //! After a daemon has crashed, its locks stay closed for a while, because their holders may still
 //! be working. `kick NAME --after 0` ends such a *lock delay* early.
+
+mod other_daemons;
+mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
+use self::other_daemons::{Sweep, connect_to_peer, is_same_session, other_servers, peek_everywhere, peek_here};
+use self::report::describe_holders;
 use crate::base::clock::millis;
 use crate::base::timeout_scale::stretched;
 use crate::cli::error::{CommandError, VerbError};
-use crate::cli::lock::connect::connect_beside;
 use crate::cli::lock::details::{LockDetails, Membership};
 use crate::cli::lock::health::DaemonHealth;
 use crate::cli::lock::holders;
 use crate::cli::lock::lists;
-use crate::cli::lock::stop_time::KILL_AFTER;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{Names, Whom, as_argument, shown};
 use crate::cli::options::usage_error::UsageError;
-use crate::cli::options::{KickOptions, STOP_MARGIN, ServerOptions};
+use crate::cli::options::{KickOptions, ServerOptions};
 use crate::cli::status;
-use crate::cli::text::output::{self, escaped, message, print};
-use crate::cli::text::sessions;
+use crate::cli::text::output::{escaped, message, print};
 use crate::cli::text::{delay, restrictions};
 use crate::explain::LockView;
 use crate::pool_rules::moved_member::{excepted_hosts, former_pool, is_namesake_pause};
 use distrilock_client::shell;
-use distrilock_client::{Client, DelayWord, ErrorWord, KickOutcome, ModeWord, RequestError, Server, SessionInfo};
+use distrilock_client::{Client, DelayWord, ErrorWord, KickOutcome, ModeWord, RequestError, SessionInfo};
 use distrilock_protocol::name::LockName;
 
 const LISTED_WITHIN: Duration = Duration::from_secs(3);
@@ -98,20 +102,6 @@ async fn kick_under_both_names(
     of_present.and(of_former)
 }
 
-fn other_servers(client: &Client, servers: &ServerOptions) -> Result<Vec<Server>, CommandError> {
-    let mut others = servers.list()?;
-    others.retain(|server| server != client.server());
-    Ok(others)
-}
-
-/// Connects to one of the [`other_servers`]. Returns `None` if that fails, or if it is not known to
-/// use the lock directory of `client`: in another directory, the same name is another lock.
-async fn connect_to_peer(client: &Client, server: Server, servers: &ServerOptions) -> Option<Client> {
-    let peer = connect_beside(server, servers).await.ok()?;
-    let directory = client.welcome().directory_id.as_ref()?;
-    if peer.welcome().directory_id.as_ref() == Some(directory) { Some(peer) } else { None }
-}
-
 /// Tells the holder of a member, at whichever of the named servers it is. Each is asked, since a
 /// peek does not list all holders of a large pool.
 async fn kick_member(
@@ -124,7 +114,7 @@ async fn kick_member(
     let kick_at = async |daemon: &Client| {
         let peeked = peek_here(daemon, pool).await?;
         let kicked = daemon.kick_member(pool.as_str(), member, &options.reason, options.after).await?;
-        Ok::<_, RequestError>(describe_kicked(&peeked, &kicked))
+        Ok::<_, RequestError>(describe_holders(&peeked, &kicked))
     };
     match kick_at(client).await {
         Ok(told) => return print(&told).map(|()| status::DONE),
@@ -228,7 +218,7 @@ async fn kick_session(
         return kick_session_unseen(client, session, node, options).await;
     }
     let seen = match locate_session(client, &listed, session, node)? {
-        Location::Here => return kick_session_here(client, session, options, missing.as_deref()).await,
+        Location::Here => return kick_session_here(client, session, &listed, options, missing.as_deref()).await,
         Location::Elsewhere(seen) => seen,
     };
     // If no node was named, the user may have meant a session here that has just ended. Another
@@ -239,7 +229,7 @@ async fn kick_session(
                 && has_session(&peer, seen).await
                 && let Ok(kicked) = peer.kick_with(session, &options.reason, options.after).await
             {
-                return print_kicked_session(session, &kicked);
+                return print_kicked_session(&kicked, Some(seen));
             }
         }
     }
@@ -257,7 +247,7 @@ async fn kick_session_unseen(
 ) -> Result<u8, CommandError> {
     let own_node = &client.welcome().node;
     if node == Some(own_node.as_str()) {
-        return kick_session_here(client, session, options, None).await;
+        return kick_session_here(client, session, &[], options, None).await;
     }
     Err(KickError::Unseen { here: shell::word(&format!("{session}@{own_node}")).into_owned() }.into())
 }
@@ -267,11 +257,13 @@ async fn kick_session_unseen(
 async fn kick_session_here(
     client: &Client,
     session: &str,
+    listed: &[LockView],
     options: &KickOptions,
     incomplete: Option<&str>,
 ) -> Result<u8, CommandError> {
+    let seen = sessions_of(listed).find(|it| it.node.is_none() && it.session == session);
     match client.kick_with(session, &options.reason, options.after).await {
-        Ok(kicked) => print_kicked_session(session, &kicked),
+        Ok(kicked) => print_kicked_session(&kicked, seen),
         Err(RequestError::Refused { word: ErrorWord::NoSession, message }) => {
             lists::warn(incomplete);
             Err(KickError::Nobody(message).into())
@@ -336,14 +328,6 @@ fn sessions_of(locks: &[LockView]) -> impl Iterator<Item = &SessionInfo> {
     locks.iter().flat_map(|lock| lock.holders.iter().chain(&lock.waiters)).map(|session| &session.info)
 }
 
-/// Whether a daemon's own session is the one that another daemon has shown. Several daemons of one
-/// host have the same node and may use the same session number, so the client's introduction is
-/// compared too.
-fn is_same_session(daemon: &Client, own: &SessionInfo, seen: &SessionInfo) -> bool {
-    seen.node.as_ref() == Some(&daemon.welcome().node)
-        && (&own.session, &own.introduction) == (&seen.session, &seen.introduction)
-}
-
 async fn kick_holders(
     client: &Client,
     name: &LockName,
@@ -355,12 +339,16 @@ async fn kick_holders(
         peeked.holders.iter().map(|it| &it.info).partition(|holder| holder.node.is_some());
     // A kick with `--after 0` also ends the lock delay that follows a daemon's crash.
     let ends_delay = options.after == Some(Duration::ZERO) && has_crash_delay(&peeked);
+    let mut sweep = Sweep::begin(client, name, &peeked);
     if !here.is_empty() || ends_delay {
         match client.kick_holders_with(name.as_str(), &options.reason, options.after).await {
             // The daemon has accepted the kick but told nobody, so it is ending the delay. Such a
             // kick spares the sessions that share the lock with the dead daemon's holders.
             Ok(kicked) if kicked.told.sessions.is_empty() => return confirm_end_of_delay(client, name, peeked).await,
-            Ok(kicked) => print(&describe_kicked(&peeked, &kicked))?,
+            Ok(kicked) => {
+                sweep.count_as_told(client, &peeked);
+                print(&describe_holders(&peeked, &kicked))?;
+            }
             // A daemon of release 0.4 cannot end a delay.
             Err(RequestError::Refused { word: ErrorWord::NotHeld, .. }) if here.is_empty() => {}
             // The holders here have left since the peek, but there are others.
@@ -370,15 +358,18 @@ async fn kick_holders(
     }
     // This comes after the kick, which a hanging lock directory must not delay.
     warn_of_unlisted_holders(client, name, &peeked, &here).await;
-    if here.is_empty() && elsewhere.is_empty() {
+    if peeked.is_locked() {
+        sweep.ask_named_daemons(options, servers).await?;
+    }
+    if sweep.has_found_nobody() {
         return Err(nobody_to_kick(client, name, peeked, options).await.into());
     }
-    let not_kicked = kick_holders_elsewhere(client, name, elsewhere, options, servers).await?;
+    let not_kicked = sweep.missed().await?;
     if not_kicked.is_empty() {
         return Ok(status::DONE);
     }
     let what = format!("the lock {} is held", shown(name.as_str()));
-    Err(KickError::elsewhere(what, &[&as_argument(name.as_str())], options, not_kicked).into())
+    Err(KickError::elsewhere(what, &[&as_argument(name.as_str())], options, &not_kicked).into())
 }
 
 /// Warns if other daemons may have holders that `lock` does not list. An exclusive holder `here`
@@ -387,40 +378,6 @@ async fn warn_of_unlisted_holders(client: &Client, name: &LockName, lock: &LockV
     let is_exclusive_here = here.iter().any(|holder| holder.mode == ModeWord::Exclusive);
     let missing = if lock.is_locked() && !is_exclusive_here { lists::missing_of(client, name).await } else { None };
     lists::warn(missing.as_deref());
-}
-
-/// Asks the [`other_servers`] to tell their holders, until none of those `elsewhere` is left.
-/// Returns those that it has not reached.
-///
-/// It never connects to the address that a holder's daemon has published. Anyone who may write to
-/// the lock directory can forge one, and this client would show its token there.
-async fn kick_holders_elsewhere<'a>(
-    client: &Client,
-    name: &LockName,
-    mut elsewhere: Vec<&'a SessionInfo>,
-    options: &KickOptions,
-    servers: &ServerOptions,
-) -> Result<Vec<&'a SessionInfo>, CommandError> {
-    for server in other_servers(client, servers)? {
-        if elsewhere.is_empty() {
-            break;
-        }
-        let Some(peer) = connect_to_peer(client, server, servers).await else { continue };
-        let Ok(peeked) = peek_here(&peer, name).await else { continue };
-        // This fails if the peer has no holders, or does not let us kick them.
-        let Ok(kicked) = peer.kick_holders_with(name.as_str(), &options.reason, options.after).await else { continue };
-        // With `--after 0`, a peer that knows of a crash delay ends that, and tells nobody.
-        if kicked.told.sessions.is_empty() {
-            continue;
-        }
-        // Beside an exclusive holder, any other that is still shown has left already.
-        if peeked.holders.iter().any(|told| told.mode == ModeWord::Exclusive) {
-            elsewhere.clear();
-        }
-        elsewhere.retain(|holder| !peeked.holders.iter().any(|told| is_same_session(&peer, told, holder)));
-        print(&describe_kicked(&peeked, &kicked))?;
-    }
-    Ok(elsewhere)
 }
 
 fn has_crash_delay(lock: &LockView) -> bool {
@@ -454,14 +411,6 @@ async fn confirm_end_of_delay(client: &Client, name: &LockName, before: LockView
     Ok(status::DONE)
 }
 
-async fn peek_everywhere(client: &Client, name: &LockName) -> Result<LockView, RequestError> {
-    client.peek_with_delay(name.as_str(), true).await.map(LockView::from)
-}
-
-async fn peek_here(client: &Client, name: &LockName) -> Result<LockView, RequestError> {
-    client.peek_with_delay(name.as_str(), false).await.map(LockView::from)
-}
-
 /// The error for a lock without a known holder. It says what keeps the lock closed. If the name is
 /// that of a pool's member, it says how to kick the holder of that member.
 async fn nobody_to_kick(client: &Client, name: &LockName, lock: LockView, options: &KickOptions) -> KickError {
@@ -489,53 +438,9 @@ async fn nobody_to_kick(client: &Client, name: &LockName, lock: LockView, option
     KickError::Nobody(parts.join("; "))
 }
 
-fn describe_kicked(peeked: &LockView, kicked: &KickOutcome) -> String {
-    let mut text = String::new();
-    for session in &kicked.told.sessions {
-        let holder = peeked.holders.iter().find(|holder| holder.node.is_none() && holder.session == *session);
-        let described = holder.map(|holder| format!(", {}", sessions::describe(holder))).unwrap_or_default();
-        text.push_str(&format!("told session {}\n", escaped(&format!("{session}{described}"))));
-    }
-    if let Some(total) = kicked.told.sessions_total {
-        text.push_str(&format!("told {total} sessions in all\n"));
-    }
-    format!("{text}{}\n{}\n", describe_when_free(kicked), describe_time_of_job(kicked))
-}
-
-fn print_kicked_session(session: &str, kicked: &KickOutcome) -> Result<u8, CommandError> {
-    print(&format!("told session {session}; {}\n{}\n", describe_when_free(kicked), describe_time_of_job(kicked)))?;
+fn print_kicked_session(kicked: &KickOutcome, session: Option<&SessionInfo>) -> Result<u8, CommandError> {
+    print(&report::describe(kicked, session.as_slice()))?;
     Ok(status::DONE)
-}
-
-/// Says when the locks of a kicked session will be free. By default, the daemon waits until a
-/// holder that it cannot reach must have stopped by itself, which may be later than the time given.
-/// With `--after` it does not, and so that holder's work may overlap with the next holder's.
-fn describe_when_free(kicked: &KickOutcome) -> String {
-    let given = output::duration(kicked.told.after_ms);
-    let latest = output::duration(millis(kicked.free_within));
-    let free = format!("what it holds is free as soon as it has stopped, and in {latest} at the latest");
-    if kicked.may_overlap {
-        format!(
-            "{free}\nunless it releases in time, its work may overlap with that of the next holder; the lock waits for \
-             its own deadline only without --after, and no longer than the daemon's lock delay"
-        )
-    } else if millis(kicked.free_within) > kicked.told.after_ms {
-        format!("{free}: it has {given} to stop, or until its own deadline if it cannot be reached")
-    } else {
-        free
-    }
-}
-
-/// Says when `run` kills its job. That is before the end of the time that the daemon gives, and
-/// depends on an option of the holder which the daemon does not know.
-fn describe_time_of_job(kicked: &KickOutcome) -> String {
-    let longest = Duration::from_millis(kicked.told.after_ms).saturating_sub(STOP_MARGIN);
-    if longest.is_zero() {
-        return "a job under distrilock run is killed at once".to_owned();
-    }
-    let longest = output::duration(millis(longest));
-    let default = output::duration(millis(KILL_AFTER));
-    format!("a job under distrilock run is killed after its --kill-after ({default} by default), and within {longest}")
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
