@@ -150,6 +150,7 @@ func newDialer(config Config) (*dialer, error) {
 	}
 	if config.Server == "" {
 		warnIfClosed()
+		warnIfDamaged()
 		if path := localSocket(); path != "" {
 			return &dialer{config, []server{{"unix", path}}, outlasts}, nil
 		}

@@ -61,6 +61,45 @@ func warnIfClosed() {
 	}
 }
 
+// warnIfDamaged warns of files that seem to have lost their server. Call it with warnIfClosed.
+func warnIfDamaged() {
+	for _, damage := range damages() {
+		warn(damage + ", so this program asks this host's own daemon, which may be the wrong one; " +
+			"restore the file, or write the right server into it")
+	}
+}
+
+// damages describes the files that probably named a server once, given that nothing names one.
+func damages() (found []string) {
+	users, hosts := placesOn(runtime.GOOS)
+	for _, path := range append(users, hosts...) {
+		if sign := signOfDamage(path); sign != "" {
+			found = append(found, path+" "+sign)
+		}
+	}
+	return found
+}
+
+func signOfDamage(path string) string {
+	if _, err := os.Lstat(path); err != nil {
+		return ""
+	}
+	switch found, err := os.Stat(path); {
+	case errors.Is(err, os.ErrPermission):
+		return ""
+	case err != nil:
+		return "is a link to nothing"
+	case found.Size() == 0:
+		return "is empty"
+	}
+	// This host's daemon is asked without TLS, so certificates are meant for another one. A token may
+	// well be meant for this one.
+	if config, err := readConfig(path); err == nil && config.Server == "" && (config.CA != "" || config.Cert != "") {
+		return "names a certificate but no server"
+	}
+	return ""
+}
+
 func firstThatExists(paths []string) []string {
 	for _, path := range paths {
 		if _, err := os.Stat(path); !isAbsent(err) {

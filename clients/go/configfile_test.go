@@ -3,7 +3,9 @@ package distrilock
 import (
 	"encoding/hex"
 	"encoding/json"
+	"log"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -14,6 +16,7 @@ type vector struct {
 	Files    map[string]json.RawMessage
 	Env      map[string]string
 	Settings *vectorSettings
+	Warnings []string
 	Error    []string
 	OrError  bool `json:"or_error"`
 }
@@ -26,9 +29,9 @@ type vectorSettings struct {
 
 func create(path string, description json.RawMessage) {
 	var file struct {
-		Hex, Text string
-		PadTo     int `json:"pad_to"`
-		Directory bool
+		Hex, Text, Link string
+		PadTo           int `json:"pad_to"`
+		Directory       bool
 	}
 	if json.Unmarshal(description, &file.Text) != nil {
 		check(json.Unmarshal(description, &file))
@@ -36,6 +39,9 @@ func create(path string, description json.RawMessage) {
 	switch {
 	case file.Directory:
 		check(os.MkdirAll(path, 0o700))
+	case file.Link != "":
+		check(os.MkdirAll(filepath.Dir(path), 0o700))
+		check(os.Symlink(file.Link, path))
 	case file.PadTo > 0:
 		written(path, file.Text+strings.Repeat("\n", file.PadTo-len(file.Text)))
 	default:
@@ -75,7 +81,16 @@ func TestTheVectorsOfClientToml(t *testing.T) {
 			for path, description := range v.Files {
 				create(root+"/"+path, description)
 			}
+			var logged strings.Builder
+			defer log.SetOutput(log.Writer())
+			log.SetOutput(&logged)
 			d, err := newDialer(Config{})
+			if err == nil {
+				equal(t, strings.Count(logged.String(), "own daemon"), len(v.Warnings))
+			}
+			for _, warning := range v.Warnings {
+				equal(t, strings.Contains(logged.String(), warning+", so "), true)
+			}
 			switch {
 			case err == nil && v.Settings != nil:
 				if v.Settings.Servers == nil {

@@ -47,7 +47,7 @@ func (d *dialer) dial(ctx context.Context, to server) (*connection, error) {
 	case errors.As(err, new(*RefusedError)):
 		return nil, failf(ErrConnect, "%v", err)
 	}
-	return nil, failf(ErrConnect, "%v: %v%s", to, err, remedy(err))
+	return nil, failf(ErrConnect, "%v: %v%s", to, err, remedy(to, err))
 }
 
 func (d *dialer) open(ctx context.Context, to server) (c *connection, err error) {
@@ -236,12 +236,26 @@ func (d *dialer) hello() object {
 	return hello
 }
 
-func remedy(err error) string {
+// isTurnedOff reports whether this is the address of the packaged daemon, and the administrator has
+// masked that (systemctl(1)).
+func isTurnedOff(to server) bool {
+	if to != (server{"tcp", "127.0.0.1:40800"}) && to != (server{"unix", "/run/distrilock/distrilock.sock"}) {
+		return false
+	}
+	target, err := os.Readlink("/etc/systemd/system/distrilock.service")
+	return err == nil && target == "/dev/null"
+}
+
+func remedy(to server, err error) string {
 	var operation *net.OpError
 	switch {
 	case errors.Is(err, ErrConfig):
 		return ""
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, os.ErrNotExist):
+		// A second daemon would grant the locks that the right one has granted.
+		if isTurnedOff(to) {
+			return "; this host's own daemon is turned off (masked), so name the right server in /etc/distrilock/client.toml"
+		}
 		return "; start the daemon (systemctl start distrilock.socket, or distrilockd), or check the address"
 	case errors.Is(err, os.ErrPermission):
 		return "; join the socket's group, or use another address"

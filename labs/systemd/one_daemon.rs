@@ -15,6 +15,8 @@ use crate::report::Report;
 
 const PAGE: &str = include_str!("../../docs/one-daemon.md");
 
+const HOSTS_PAGE: &str = include_str!("../../docs/operating/hosts.md");
+
 const NAMES: [&str; 3] = ["host1", "host2", "host3"];
 
 /// The host key that all hosts share serves as root's key too.
@@ -63,6 +65,7 @@ pub(crate) fn by_the_guide(report: &Report) {
         lab.start_again(BY_HAND);
     }
     lab.on_each(INSTALL);
+    lab.turn_on_own_daemons();
     round(token);
     lab.start_again("distrilock.socket distrilock.service");
     lab.hosts[0].must("cp /usr/share/distrilock/default /etc/default/distrilock && systemctl start distrilock.socket");
@@ -73,6 +76,8 @@ pub(crate) fn by_the_guide(report: &Report) {
     lab.rights();
     let (status, text) = shell(lab.hosts[0], "journalctl | grep -f /etc/distrilock/tls/clients/host2/distrilock/token");
     report.check("the token is in no log", status == Some(1), text);
+    lab.lost_file(certificate);
+    lab.turn_on_own_daemons();
     lab.no_fallback();
     lab.retirement_follows_the_options();
 }
@@ -217,6 +222,51 @@ impl Lab<'_> {
         host.must("echo DISTRILOCKD_OPTIONS= >>/etc/default/distrilock");
         let (status, text) = shell(host, retire);
         self.report.check("a retirement ignores rules that are overridden", status == Some(0), text);
+    }
+
+    /// host2 loses its client.toml, before and after its own daemon is turned off.
+    fn lost_file(&self, block: &str) {
+        const JOB: &str = "distrilock run x -- echo the job ran";
+        let (host, report) = (self.hosts[1], self.report);
+        self.turn_on_own_daemons();
+        host.must("cd /etc/distrilock && cp -p client.toml whole && : >client.toml");
+        for (command, expected) in [(JOB, "client.toml is empty, so"), ("distrilock doctor", "warning  client: ")] {
+            let (_, text) = shell(host, command);
+            report.check(&format!("{command} warns of an empty client.toml"), text.contains(expected), text);
+        }
+        report.check("the job has started host2's own daemon", host.is_active("distrilock.service"), "");
+
+        host.must("rm /etc/distrilock/client.toml");
+        self.follow(block.lines().find(|line| line.contains("systemctl mask")).expect("the page shows it"));
+        let stays_off = |when: &str| {
+            let (status, text) = shell(host, JOB);
+            let says_why = text.contains("turned off") && !text.contains("start") && !text.contains("the job ran");
+            report.check(&format!("a job without client.toml fails {when}"), status == Some(68) && says_why, text);
+            let units = host.must("systemctl list-units --no-legend --state=active,failed 'distrilock*'");
+            report.check(&format!("no unit is active or has failed {when}"), units.trim().is_empty(), units);
+        };
+        stays_off("after the mask");
+        let (status, text) = shell(host, "PATH=$PATH:/sbin:/bin apt-get install -y /lab/next.deb");
+        let is_upgraded = status == Some(0) && text.contains("Setting up distrilock");
+        report.check("apt upgrades a masked daemon", is_upgraded, text);
+        stays_off("after an upgrade");
+        // A boot starts the enabled sockets through this target.
+        host.must("systemctl start sockets.target");
+        stays_off("after the sockets of a boot have started");
+
+        host.must("mv /etc/distrilock/whole /etc/distrilock/client.toml");
+        let (status, text) = shell(host, JOB);
+        report.check("with its file, host2 runs jobs again", status == Some(0) && text == "the job ran\n", text);
+    }
+
+    /// Does on host2 and host3 what the guide to hosts does on the host to which the daemon moves.
+    fn turn_on_own_daemons(&self) {
+        let commands = HOSTS_PAGE.lines().filter_map(|line| line.strip_prefix("host4$ "));
+        for command in commands.filter(|command| command.starts_with("systemctl ")) {
+            for host in &self.hosts[1..] {
+                must(host, command);
+            }
+        }
     }
 
     fn no_fallback(&self) {

@@ -221,6 +221,31 @@ host_with_closed_etc() {
     unset DISTRILOCK_SERVER
 }
 
+# On the host of host_with_closed_etc, runs a command that takes a lock, with each kind of damage to
+# client.toml. It has to warn once each time. Then this host's daemon is turned off, and the
+# command has to fail without advising to start it.
+loses_its_server() { # command...
+    local file=etc/distrilock/client.toml
+    warns() { "${@:2}" >said 2>&1 && [ "$(grep -c "/$file $1, so this program asks" said)" = 1 ]; }
+    chmod a+x etc/distrilock
+    : >$file && warns 'is empty' "$@" || return
+    echo 'ca = "ca.pem"' >$file && warns 'names a certificate but no server' "$@" || return
+    ln -sf gone $file && warns 'is a link to nothing' "$@" || return
+    rm $file && echo '# server = "db1"' >$file && "$@" >said 2>&1 && ! grep 'own daemon' said || return
+    # The sleeper keeps the host's namespaces.
+    "${inside[@]}" sh -c 'touch entered; exec sleep 600' &
+    local sleeper=$! status
+    eventually test -e entered
+    inside[2]=$sleeper
+    stop own
+    rm $file
+    mkdir -p etc/systemd/system
+    ! "$@" >before 2>&1 && ln -s /dev/null etc/systemd/system/distrilock.service && ! "$@" >said 2>&1
+    status=$?
+    kill $sleeper
+    [ $status = 0 ] && grep -q 'start the daemon' before && grep -q 'turned off' said && ! grep 'start the daemon' said
+}
+
 # Each runs its arguments as the lines of a program that uses the library.
 py() {
     local status

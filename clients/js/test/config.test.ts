@@ -1,10 +1,10 @@
 // client.toml: the vectors that bind all readers, and its places.
 
 import assert from "node:assert/strict";
-import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { test } from "node:test";
-import { placesOf, readConfig } from "../dist/node/config.js";
+import { damages, placesOf, readConfig } from "../dist/node/config.js";
 import { ConnectError } from "../dist/node/index.js";
 import { settingsOf } from "../dist/node/route.js";
 import { daemon, PACKAGE, scratch, start } from "./support.js";
@@ -12,9 +12,10 @@ import { daemon, PACKAGE, scratch, start } from "./support.js";
 /** See clients/conformance/README.md. */
 interface Vector {
   name: string;
-  files?: Record<string, string | { hex?: string; text?: string; pad_to?: number; directory?: boolean }>;
+  files?: Record<string, string | { hex?: string; text?: string; pad_to?: number; directory?: boolean; link?: string }>;
   env?: Record<string, string>;
   settings?: object;
+  warnings?: string[];
   error?: string[];
   or_error?: boolean;
 }
@@ -22,13 +23,14 @@ interface Vector {
 function create(root: string, files: Vector["files"] = {}): void {
   for (const [name, content] of Object.entries(files)) {
     const path = join(root, name);
-    const { hex, text = "", pad_to = 0, directory } = typeof content === "string" ? { text: content } : content;
+    const { hex, text = "", pad_to = 0, directory, link } = typeof content === "string" ? { text: content } : content;
     mkdirSync(directory ? path : dirname(path), { recursive: true });
-    if (!directory) writeFileSync(path, hex === undefined ? text.padEnd(pad_to, "\n") : Buffer.from(hex, "hex"));
+    if (link) symlinkSync(link, path);
+    else if (!directory) writeFileSync(path, hex === undefined ? text.padEnd(pad_to, "\n") : Buffer.from(hex, "hex"));
   }
 }
 
-function check(root: string, { files, env: more, settings, error, or_error }: Vector): void {
+function check(root: string, { files, env: more, settings, warnings = [], error, or_error }: Vector): void {
   create(root, files);
   const env = { HOME: join(root, "home"), USERPROFILE: join(root, "home"), ...more };
   let found: ReturnType<typeof settingsOf>;
@@ -43,6 +45,7 @@ function check(root: string, { files, env: more, settings, error, or_error }: Ve
   const silence_max = outlastsMs && outlastsMs / 1000;
   const all = Object.entries({ ...rest, servers: servers?.map(({ text }) => text), silence_max });
   assert.deepEqual(Object.fromEntries(all.filter(([, value]) => value !== undefined)), settings);
+  assert.deepEqual(servers ? [] : damages(env, join(root, "etc/client.toml")), warnings);
 }
 
 test("every form of the vectors is read or refused", () => {

@@ -89,6 +89,40 @@ def warn_if_closed() -> None:
             pass  # `read` has reported any other error than a missing file.
 
 
+def warn_if_damaged() -> None:
+    """Warns of files that seem to have lost their server. Call it with `warn_if_closed`."""
+    for damage in damages():
+        _usage.warn_once(
+            f"{damage}, so this program asks this host's own daemon, which may be the wrong one; "
+            "restore the file, or write the right server into it"
+        )
+
+
+def damages() -> List[str]:
+    """Describes the files that probably named a server once, given that nothing names one."""
+    user, host = places(sys.platform)
+    return [f"{path} {sign}" for path in user + host if (sign := _sign_of_damage(path))]
+
+
+def _sign_of_damage(path: str) -> Optional[str]:
+    if not os.path.lexists(path):
+        return None
+    try:
+        size = os.stat(path).st_size
+    except PermissionError:
+        return None
+    except OSError:
+        return "is a link to nothing"
+    if size == 0:
+        return "is empty"
+    # This host's daemon is asked without TLS, so certificates are meant for another one. A token
+    # may well be meant for this one.
+    config = _of_file(path)
+    if config and not config.server and (config.ca or config.cert):
+        return "names a certificate but no server"
+    return None
+
+
 def token_of_environment() -> Optional[str]:
     """What `$DISTRILOCK_TOKEN` has, unless that is a fence: `distrilock run --fence` sets it to the
     same as `$DISTRILOCK_FENCE`, as it did in release 0.2, which had no other tokens."""

@@ -23,7 +23,7 @@ from contextlib import suppress
 from typing import Any, Callable, Dict, List, Mapping, NamedTuple, Optional, Sequence, Tuple, Type, Union
 
 from . import _certificates, _host_names, _job
-from ._config import Address, Config, token_of_environment, token_of_file, unquoted, warn_if_closed
+from ._config import Address, Config, token_of_environment, token_of_file, unquoted, warn_if_closed, warn_if_damaged
 from ._errors import ConnectError, DeniedError, DistrilockError, SettingError, excerpt, refused, printable
 from ._session import FRAME_BYTES_MAX, PendingAcquire, decode, encode
 from ._timing import SILENCE_DEFAULT, Timing, clock
@@ -40,6 +40,9 @@ DRAIN_MAX = 1.0
 #: Where the package's socket unit listens, and where a daemon listens by default.
 LOCAL_SOCKET = "/run/distrilock/distrilock.sock"
 LOCAL_PORT = "tcp://127.0.0.1:40800"
+
+#: Where `systemctl mask` puts its link for the packaged service.
+UNIT_MASK = "/etc/systemd/system/distrilock.service"
 
 PORTS = {"tcp": 40800, "ws": 40801, "tls": 40802, "wss": 40803}
 FORMS = "write tcp://HOST:PORT, tls://HOST:PORT or unix:PATH"
@@ -93,6 +96,7 @@ def servers_of(server: Servers, config: Config) -> List[Server]:
         server = unquoted(os.environ.get("DISTRILOCK_SERVER", "")) or config.server
     if server is None:
         warn_if_closed()
+        warn_if_damaged()
         sockets = filter(None, (LOCAL_SOCKET, _own_socket()))
         server = next((f"unix:{path}" for path in sockets if _is_usable(path)), LOCAL_PORT)
         return [parse(server)]
@@ -584,6 +588,11 @@ def _fitted(welcome: Mapping[str, Any], timing: Timing) -> Timing:
     return fitted
 
 
+def _is_turned_off(server: Server) -> bool:
+    """Whether this is the address of the packaged daemon, and the administrator has masked that."""
+    return str(server) in (LOCAL_PORT, f"unix:{LOCAL_SOCKET}") and os.path.realpath(UNIT_MASK) == "/dev/null"
+
+
 def _why(server: Server, error: Exception, within: float) -> str:
     """Why an attempt failed, and what to do about it."""
     if isinstance(error, DistrilockError):
@@ -598,6 +607,12 @@ def _why(server: Server, error: Exception, within: float) -> str:
         return f"what listens there does not speak the protocol of distrilock: {error}"
     text = error.strerror or str(error)
     if isinstance(error, (ConnectionRefusedError, FileNotFoundError)) and error.filename is None:
+        # A second daemon would grant the locks that the right one has granted.
+        if _is_turned_off(server):
+            return (
+                f"{text}; this host's own daemon is turned off (masked), so name the right server in "
+                "/etc/distrilock/client.toml"
+            )
         where = "" if server.transport == "unix" else " on that host, or check the address"
         return f"{text}; start the daemon (systemctl start distrilock.socket, or distrilockd){where}"
     if isinstance(error, PermissionError) and server.transport == "unix":

@@ -24,6 +24,8 @@ def create(path: Path, content: Any) -> None:
         path.write_bytes(content.encode())
     elif "directory" in content:
         path.mkdir()
+    elif "link" in content:
+        path.symlink_to(content["link"])
     elif "hex" in content:
         path.write_bytes(bytes.fromhex(content["hex"]))
     else:
@@ -85,6 +87,7 @@ class VectorsTest(unittest.TestCase):
                     self.assertIn(text, str(error))
             else:
                 self.assertEqual(found, case.get("settings"))
+                self.assertEqual([] if "servers" in found else _config.damages(), case.get("warnings", []))
 
 
 class PlacesTest(unittest.TestCase):

@@ -147,6 +147,10 @@ fn remedy(server: &Server, failure: &ServerError) -> &'static str {
         _ => return "",
     };
     match (error, matches!(server, Server::Unix(_))) {
+        // A second daemon would grant the locks that the right one has granted.
+        (ConnectionRefused | NotFound, _) if server.is_turned_off() => {
+            "; this host's own daemon is turned off (masked), so name the right server in /etc/distrilock/client.toml"
+        }
         (ConnectionRefused | NotFound, true) => "; start the daemon: systemctl start distrilock.socket",
         (ConnectionRefused, false) => {
             "; nothing listens there: start the daemon on that host (systemctl start distrilock.socket, or distrilockd), or \

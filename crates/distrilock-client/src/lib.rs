@@ -96,7 +96,7 @@ pub use acquire::job;
 #[doc(hidden)]
 pub use cause::{RefusalCause, WithCause};
 #[doc(hidden)]
-pub use config::host_file;
+pub use config::{DamagedFile, host_file};
 #[doc(hidden)]
 pub use connect::{host_names, own_socket};
 #[doc(hidden)]

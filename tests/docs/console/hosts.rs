@@ -1,7 +1,7 @@
 //! Plays the guide to hosts. Each host is a directory, into which all absolute paths lead, and each
 //! daemon has a loopback address of its own. Stand-ins do the work of ssh, scp and systemctl.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -32,6 +32,8 @@ exec env -i PATH="$PATH" SITE="$SITE" TZ="$TZ" DISTRILOCK_TEST_PATIENCE="$DISTRI
     DISTRILOCK_SERVER="$server" XDG_CONFIG_HOME="$PWD/etc" bash -c "$*" 2>&1
 "#;
 
+const UNITS: &str = "distrilock.service distrilock.socket distrilock-ws.socket distrilock-local.socket";
+
 /// What docs/one-daemon.md has left behind.
 const EARLIER: [(&str, &str); 7] = [
     ("host1", "mkdir -p /etc/default /etc/distrilock /var/lib/distrilock && touch /etc/default/distrilock"),
@@ -47,6 +49,8 @@ struct Site {
     daemons: BTreeMap<String, Daemon>,
     /// `IP:PORT` of each host whose daemon has been started.
     endpoints: BTreeMap<String, String>,
+    /// The hosts whose own daemon is turned off.
+    masked: BTreeSet<String>,
     zone: String,
     folder: TempDir,
 }
@@ -62,7 +66,15 @@ impl Site {
         }
         // It is about noon in this zone, so the nightly job does not become due again.
         let hour = i64::try_from(unix_ms() / 3_600_000 % 24).expect("it is below 24");
-        Self { daemons: BTreeMap::new(), endpoints: BTreeMap::new(), zone: format!("NOON{:+}", hour - 12), folder }
+        // host4 has been a client before it gets the daemon.
+        let masked = BTreeSet::from(["host2", "host4"].map(str::to_owned));
+        Self {
+            daemons: BTreeMap::new(),
+            endpoints: BTreeMap::new(),
+            masked,
+            zone: format!("NOON{:+}", hour - 12),
+            folder,
+        }
     }
 
     fn root_of(&self, host: &str) -> String {
@@ -126,6 +138,12 @@ impl Site {
                     assert!(daemon.terminate().success());
                 }
             }
+            _ if arguments == format!("--quiet mask --now {UNITS}") => {
+                self.masked.insert(host.to_owned());
+            }
+            _ if arguments == format!("--quiet unmask {UNITS}") => {
+                self.masked.remove(host);
+            }
             // These matter only at a boot.
             "--quiet enable distrilock.socket"
             | "--quiet disable distrilock.socket"
@@ -135,6 +153,7 @@ impl Site {
     }
 
     fn start(&mut self, host: &str) {
+        assert!(!self.masked.contains(host), "the daemon of {host} is masked");
         let root = self.root_of(host);
         let mut setup = Daemon::setup().directory(&PathBuf::from(&root).join("var/lib/distrilock"));
         setup = setup.tcp(&format!("unix:{root}/socket")).tls(&format!("{}:0", address_of(host)));
@@ -185,6 +204,10 @@ fn the_guide_to_hosts_shows_what_its_commands_print() {
         assert!(is_like(&shown, &printed), "{host}$ {command}\nshows:\n{shown}\nbut prints:\n{printed}");
     }
     assert!(site.daemons.keys().eq(["host4"]), "only the new daemon runs");
+    assert!(site.masked.contains("host3"), "the new host cannot fall back to its own daemon");
+    // A host that is set up again from the daemon's copy finds the new daemon.
+    site.enter("host4", "scp -rp /etc/distrilock/tls/clients/host2/distrilock root@host2:/etc/");
+    site.enter("host2", "distrilock ping");
     // The revocation has moved too.
     site.enter("host3", "sed -i 's|tls://host1|tls://host4|' /etc/distrilock/client.toml");
     assert_eq!(site.enter("host3", "distrilock ping --quiet || echo refused"), "refused\n");

@@ -3,7 +3,7 @@
 //
 // A bundled copy of smol-toml (BSD-3-Clause) parses the file.
 
-import { statSync } from "node:fs";
+import { lstatSync, statSync } from "node:fs";
 import { userInfo } from "node:os";
 import { dirname, join, posix, resolve, win32 } from "node:path";
 import { parseServers, type Server } from "../address.js";
@@ -67,6 +67,38 @@ export function warnIfClosed(env: Variables): void {
       );
     }
   }
+}
+
+/** Warns of files that seem to have lost their server. Call it with `warnIfClosed`. */
+export function warnIfDamaged(env: Variables): void {
+  for (const damage of damages(env)) {
+    warn(
+      `${damage}, so this program asks this host's own daemon, which may be the wrong one; ` +
+        "restore the file, or write the right server into it",
+    );
+  }
+}
+
+/** Describes the files that probably named a server once, given that nothing names one. */
+export function damages(env: Variables, ofHost?: string): string[] {
+  const { user, host } = placesOf(env);
+  return [...user, ...(ofHost ? [ofHost] : host)].flatMap((path) => {
+    const sign = signOfDamage(path, env);
+    return sign ? [`${path} ${sign}`] : [];
+  });
+}
+
+function signOfDamage(path: string, env: Variables): string | undefined {
+  if (!orNothing(() => lstatSync(path, { throwIfNoEntry: false }))) return undefined;
+  try {
+    if (statSync(path).size === 0) return "is empty";
+  } catch (error) {
+    return (error as NodeJS.ErrnoException).code === "EACCES" ? undefined : "is a link to nothing";
+  }
+  // This host's daemon is asked without TLS, so certificates are meant for another one. A token may
+  // well be meant for this one.
+  const { servers, ca, cert } = readFirst([path], env) ?? {};
+  return !servers && (ca || cert) ? "names a certificate but no server" : undefined;
 }
 
 function exists(path: string): boolean {

@@ -11,7 +11,7 @@ import { type Rules, TEXT } from "../options.js";
 import type { ConnectOptions as Portable, Route } from "../route.js";
 import { truncated } from "../wire.js";
 import { tlsOptions } from "./certificates.js";
-import { type Config, readConfig, type Variables, warnIfClosed } from "./config.js";
+import { type Config, readConfig, type Variables, warnIfClosed, warnIfDamaged } from "./config.js";
 import { orNothing, readText, within } from "./files.js";
 import { hostNames } from "./host-names.js";
 import { outerRuns } from "./outer-runs.js";
@@ -60,7 +60,10 @@ export function settingsOf(options: ConnectOptions, env: Variables, config: Conf
 
 export function routeOf(options: ConnectOptions, env: Variables = process.env): Route {
   const { servers, ca, cert, key, token, outlastsMs } = settingsOf(options, env, readConfig(env));
-  if (!servers) warnIfClosed(env);
+  if (!servers) {
+    warnIfClosed(env);
+    warnIfDamaged(env);
+  }
   const runs = outerRuns(env);
   const hasTls = servers?.some(({ transport }) => transport === "tls");
   const hasFastPaths = ["", "0"].includes(env.DISTRILOCK_NO_FAST_PATHS ?? "");

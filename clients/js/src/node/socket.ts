@@ -1,6 +1,7 @@
 // The link for Node, Bun and Deno: the program's end of a socket that thread.cts owns. Its reports
 // can be taken without the event loop, so even code that never awaits learns of a loss.
 
+import { readlinkSync } from "node:fs";
 import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
 import { isLoopback, type Server } from "../address.js";
 import { monotonic } from "../clock.js";
@@ -8,12 +9,15 @@ import type { Link, LinkEvent } from "../link.js";
 import { LINE_BYTES_MAX, printable } from "../wire.js";
 import type { TlsOptions } from "./certificates.js";
 import { atExit, listenForExit, writtenFlag } from "./exit.js";
+import { orNothing } from "./files.js";
 import type { Dial, ThreadCommand, ThreadEvent } from "./thread.cjs";
 import { source } from "./thread-source.js";
 import { hostClock, ThreadClock } from "./time.js";
 
+const NOBODY_LISTENS = /ECONNREFUSED|ENOENT/;
+
 const REMEDIES: [code: RegExp, remedy: string][] = [
-  [/ECONNREFUSED|ENOENT/, "start the daemon (systemctl start distrilock.socket, or distrilockd), or check the address"],
+  [NOBODY_LISTENS, "start the daemon (systemctl start distrilock.socket, or distrilockd), or check the address"],
   [/EACCES/, "join the socket's group, or use TCP"],
   [/ENOTFOUND|EAI_AGAIN/, "check the host's name"],
   [
@@ -58,10 +62,24 @@ function startThread(): Worker {
   return worker;
 }
 
+/** Whether this is the address of the packaged daemon, and the administrator has masked that. */
+function isTurnedOff({ text }: Server): boolean {
+  if (text !== "tcp://127.0.0.1:40800" && text !== "unix:/run/distrilock/distrilock.sock") return false;
+  return orNothing(() => readlinkSync("/etc/systemd/system/distrilock.service")) === "/dev/null";
+}
+
+function remedyOf(server: Server, code: string): string | undefined {
+  // A second daemon would grant the locks that the right one has granted.
+  if (NOBODY_LISTENS.test(code) && isTurnedOff(server)) {
+    return "this host's own daemon is turned off (masked), so name the right server in /etc/distrilock/client.toml";
+  }
+  return REMEDIES.find(([codes]) => codes.test(code))?.[1];
+}
+
 /** Reports the end of a link, with a remedy if its code has one. */
-function closedEvent(why: string, code: string | undefined): LinkEvent {
-  const remedy = REMEDIES.find(([codes]) => codes.test(code ?? ""));
-  return { kind: "closed", why: printable(why.trim()) + (remedy ? `; ${remedy[1]}` : ""), code };
+function closedEvent(server: Server, why: string, code: string | undefined): LinkEvent {
+  const remedy = remedyOf(server, code ?? "");
+  return { kind: "closed", why: printable(why.trim()) + (remedy ? `; ${remedy}` : ""), code };
 }
 
 export class SocketLink implements Link {
@@ -75,6 +93,7 @@ export class SocketLink implements Link {
   readonly #delivered: ThreadEvent[] = [];
   /** Follows the last report of a thread that has ended. */
   readonly #last: ThreadEvent[] = [];
+  readonly #server: Server;
   readonly #isTcp: boolean;
   readonly #threadClock = new ThreadClock();
   /** Without shared memory, the thread gets a copy that stays 1, and never stops its heartbeats. */
@@ -83,8 +102,10 @@ export class SocketLink implements Link {
   /** The sleep that was known when there was last nothing to take. */
   #sleptBefore = 0;
 
-  constructor({ transport, host, port }: Server, tls: TlsOptions | undefined) {
+  constructor(server: Server, tls: TlsOptions | undefined) {
+    const { transport, host, port } = server;
     if (transport.startsWith("ws")) throw new Error("WebSocket is for browsers; in Node, use tcp://, tls:// or unix:");
+    this.#server = server;
     this.#isTcp = transport === "tcp";
     const { port1, port2: channel } = new MessageChannel();
     const address = transport === "unix" ? { path: host } : { host, port };
@@ -134,7 +155,7 @@ export class SocketLink implements Link {
       case "opened":
         return { kind: "opened", isPrivate: !this.#isTcp || isLoopback(notice.peer), address: notice.address };
       case "closed":
-        return closedEvent(notice.why, notice.code);
+        return closedEvent(this.#server, notice.why, notice.code);
       default:
         this.#sleptBefore = this.clock.slept;
         return undefined;

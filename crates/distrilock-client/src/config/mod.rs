@@ -1,6 +1,7 @@
 //! The connection settings of a host and its users: where the daemons are, and a client's
 //! credentials. docs/reference/client-toml.md specifies their sources and their order.
 
+mod damage;
 mod error;
 mod file;
 pub mod host_file;
@@ -16,6 +17,7 @@ use std::path::{Path, PathBuf};
 use crate::connect::address::Server;
 use crate::names;
 use crate::text::{decoded, unquoted};
+pub use damage::DamagedFile;
 use distrilock_protocol::v1::Token;
 pub use error::ConfigError;
 use file::Settings;
@@ -34,8 +36,9 @@ impl Server {
     /// 127.0.0.1:40800. The files can also name this client's credentials, which
     /// [`Builder::defaults`](crate::Builder::defaults) uses.
     ///
-    /// If it falls back to this host's daemon and may not look into `/etc/distrilock`, it says so
-    /// on standard error, once in each process.
+    /// If it falls back to this host's daemon, it warns on standard error, once in each process, if
+    /// it may not look into `/etc/distrilock`, or if a `client.toml` is empty, is a link to
+    /// nothing, or names a certificate.
     ///
     /// # Errors
     /// If the variable or a file has a mistake.
@@ -51,6 +54,7 @@ impl Server {
             return Ok(servers);
         }
         host_file::warn_if_hidden();
+        damage::warn(&Sources::of_this_process().damaged_files());
         Ok(vec![Self::of_this_host()])
     }
 
@@ -61,6 +65,15 @@ impl Server {
     #[doc(hidden)]
     pub fn configured() -> Result<Option<Vec<Self>>, ConfigError> {
         Sources::of_this_process().servers()
+    }
+}
+
+impl DamagedFile {
+    /// Those of this user and this host. There are none if a variable or a file names a server, or
+    /// has a mistake, since no client then falls back to this host's daemon.
+    #[must_use]
+    pub fn all() -> Vec<Self> {
+        Sources::of_this_process().damaged_files()
     }
 }
 
@@ -85,15 +98,8 @@ impl Sources<'_> {
     /// Merges the sources. For each setting, a variable wins over the user's file, and that over
     /// the host's file.
     pub(crate) fn settings(&self) -> Result<Settings, ConfigError> {
-        // A relative directory is ignored. If neither variable has a usable one, there is no user's
-        // file.
-        let absolute = |variable| self.path(variable).filter(|path| path.is_absolute());
-        let directory = match absolute("XDG_CONFIG_HOME") {
-            Some(directory) => Some(directory),
-            None => absolute("HOME").map(|home| home.join(".config")),
-        };
-        let of_user = match directory {
-            Some(directory) => self.read(&directory.join(OF_USER))?,
+        let of_user = match self.of_user() {
+            Some(path) => self.read(&path)?,
             None => Settings::default(),
         };
         let of_variables = Settings {
@@ -106,6 +112,44 @@ impl Sources<'_> {
             silence_max: None,
         };
         Ok(of_variables.or(of_user).or(self.read(self.of_host)?))
+    }
+
+    /// The path of the user's file. A variable with a relative directory is ignored.
+    fn of_user(&self) -> Option<PathBuf> {
+        let absolute = |variable| self.path(variable).filter(|path| path.is_absolute());
+        let directory = match absolute("XDG_CONFIG_HOME") {
+            Some(directory) => directory,
+            None => absolute("HOME")?.join(".config"),
+        };
+        Some(directory.join(OF_USER))
+    }
+
+    fn damaged_files(&self) -> Vec<DamagedFile> {
+        if !matches!(self.servers(), Ok(None)) {
+            return Vec::new();
+        }
+        let paths = self.of_user().into_iter().chain([self.of_host.to_owned()]);
+        paths.filter_map(|path| self.damage_of(path)).collect()
+    }
+
+    fn damage_of(&self, path: PathBuf) -> Option<DamagedFile> {
+        let sign = match fs::metadata(&path) {
+            Err(error) if error.kind() != io::ErrorKind::PermissionDenied && path.is_symlink() => {
+                "is a link to nothing"
+            }
+            Err(_) => return None,
+            Ok(found) if found.len() == 0 => "is empty",
+            Ok(_) => {
+                // This host's daemon is asked without TLS, so certificates are meant for another
+                // one. A token may well be meant for this one.
+                let settings = self.read(&path).ok()?;
+                if settings.ca.is_none() && settings.own.is_none() {
+                    return None;
+                }
+                "names a certificate but no server"
+            }
+        };
+        Some(DamagedFile { path, sign })
     }
 
     /// The token of the variable, or of the file that the settings name.

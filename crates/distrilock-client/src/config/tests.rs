@@ -22,6 +22,8 @@ fn create(path: &Path, content: &Value) {
             .chain(std::iter::repeat(b'\n'))
             .take(length.try_into().unwrap())
             .collect()
+    } else if let Some(target) = content["link"].as_str() {
+        return std::os::unix::fs::symlink(target, path).unwrap();
     } else if content["directory"] == true {
         return fs::create_dir(path).unwrap();
     } else {
@@ -42,7 +44,7 @@ fn found(sources: &Sources<'_>) -> Result<Value, ConfigError> {
     Ok(found)
 }
 
-/// Every case gives its settings, or an error with its words.
+/// Every case gives its settings and its warnings, or an error with its words.
 #[test]
 fn the_vectors_hold() {
     let cases: Vec<Value> = serde_json::from_slice(&fs::read(VECTORS).unwrap()).unwrap();
@@ -56,8 +58,13 @@ fn the_vectors_hold() {
         case["env"]["HOME"] = json!(root.join("home"));
         case["files"].as_object().unwrap().iter().for_each(|(path, content)| create(&root.join(path), content));
         let environment = &|name: &str| case["env"][name].as_str().map(OsString::from);
-        let found = found(&Sources { environment, of_host: &root.join("etc/client.toml") });
-        let found = found.map_err(|error| error.to_string());
+        let of_host = root.join("etc/client.toml");
+        let sources = Sources { environment, of_host: &of_host };
+        let found = found(&sources).map_err(|error| error.to_string());
+        let warnings: Vec<String> = sources.damaged_files().iter().map(DamagedFile::to_string).collect();
+        if found.is_ok() && json!(warnings) != *case.get("warnings").unwrap_or(&json!([])) {
+            failures.push(format!("{}: {warnings:?}", case["name"]));
+        }
         let is_right = match (&found, case["error"].as_array()) {
             (Ok(settings), _) => *settings == case["settings"],
             (Err(message), Some(words)) => words.iter().all(|word| message.contains(word.as_str().unwrap())),

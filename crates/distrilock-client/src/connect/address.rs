@@ -14,6 +14,9 @@ const LOCAL_SOCKET: &str = "/run/distrilock/distrilock.sock";
 /// Where a daemon listens by default.
 const LOCAL_PORT: &str = "127.0.0.1:40800";
 
+/// Where `systemctl mask` puts its link for the packaged service.
+const UNIT_MASK: &str = "/etc/systemd/system/distrilock.service";
+
 const TCP_PORT: u16 = 40_800;
 
 const WEBSOCKET_PORT: u16 = 40_801;
@@ -79,6 +82,17 @@ impl Server {
     /// by hand, if this process can connect to it; otherwise at its TCP port.
     pub(crate) fn of_this_host() -> Self {
         Self::at_first([Some(LOCAL_SOCKET.into()), own_socket::path()].into_iter().flatten())
+    }
+
+    /// Whether this is the address of the packaged daemon, and the administrator has masked that
+    /// (systemctl(1)), as on a host that uses the daemon of another.
+    pub(crate) fn is_turned_off(&self) -> bool {
+        let is_packaged = match self {
+            Self::Tcp(address) => address == LOCAL_PORT,
+            Self::Unix(path) => path == Path::new(LOCAL_SOCKET),
+            _ => false,
+        };
+        is_packaged && std::fs::read_link(UNIT_MASK).is_ok_and(|target| target == Path::new("/dev/null"))
     }
 
     fn at_first(mut sockets: impl Iterator<Item = PathBuf>) -> Self {

@@ -15,6 +15,11 @@ use crate::tls::DEFAULT_FOLDER;
 /// Restarting this socket restarts the daemon too, and starts its sockets for TLS.
 const RESTART: &str = "systemctl restart distrilock.socket";
 
+/// The service, and the sockets that the package enables. A socket that is left would fail at each
+/// boot. Unlike `disable`, a mask also holds against the `Wants=` of other units, and clients can
+/// see it.
+const OWN_UNITS: &str = "distrilock.service distrilock.socket distrilock-ws.socket distrilock-local.socket";
+
 /// How the daemon has to run to serve all clients.
 pub(super) struct DaemonNeeds<'a> {
     pub(super) directory: &'a Path,
@@ -145,6 +150,9 @@ pub(super) fn for_client(directory: &Path, host: &str, secret: &str) -> String {
         return step(&copy, &[&format!("ssh {host} mkdir -p .config && scp -rp {directory} {host}:.config/")]);
     }
     let mut steps = step(&copy, &[&format!("scp -rp {directory} root@{host}:/etc/")]);
+    let turn_off = format!("ssh root@{host} systemctl mask --now {OWN_UNITS}");
+    let why = "so that no job runs twice if these files are lost";
+    steps += &step(&format!("If {host} has the package, turn off its own daemon, {why}"), &[&turn_off]);
     let share = format!("ssh root@{host} chown USER /etc/distrilock/{secret}");
     steps += &step("If jobs there run as USER, not as root", &[&share]);
     steps

@@ -18,7 +18,7 @@ use crate::cli::status;
 use crate::cli::text::output;
 use crate::doctor::{self, Finding};
 use crate::settings::Settings;
-use distrilock_client::{Client, ConnectError, Server, shell};
+use distrilock_client::{Client, ConnectError, DamagedFile, Server, shell};
 use distrilock_protocol::v1::{Impact, ProblemReport};
 
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +71,15 @@ fn examine_directory(
     let settings = Settings::for_directory(Some(directory.clone()));
     let mut findings = doctor::examine(&settings, options.peer.as_deref());
     findings.extend(about_daemons);
+    if !servers.is_named() {
+        findings.extend(DamagedFile::all().iter().map(lost_server));
+    }
     Ok((directory, findings))
+}
+
+fn lost_server(file: &DamagedFile) -> Finding {
+    const WHY: &str = "jobs ask this host's own daemon, whose locks do not exclude hosts that use another one";
+    Finding::warning("client", WHY, output::escaped(&file.to_string()), DamagedFile::REMEDY)
 }
 
 fn findings_of(server: &Server, health: &DaemonHealth) -> Vec<Finding> {
