@@ -13,9 +13,10 @@
 //! | `*.example.org` | `Listed` | `Unlisted` |
 //! | `db2` | `Unlisted` | `Unlisted` |
 //!
-//! For `UnknownDomain`, `--only-on` exits with status 64, while `--hosts` admits the host and the
-//! daemon logs a warning. The daemon does the same for `OtherDomain` if the host [has only a
-//! placeholder](Host::has_placeholder_domain).
+//! For `UnknownDomain`, `--only-on` exits with status 64. `--hosts` admits the host if the entry
+//! [names it](Host::is_named_by), and the daemon logs a warning. If the entry is only a pattern,
+//! the host is refused, and its run warns. The daemon does the same for `OtherDomain` if the host
+//! [has only a placeholder](Host::has_placeholder_domain).
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -88,24 +89,32 @@ impl Host {
         }
         let short = self.short_name();
         let has_domain = self.name_with_domain().is_some();
-        let mut found = HostMatch::Unlisted;
+        let mut doubtful = None;
         for entry in entries {
             if matches(entry, short) || self.0.iter().any(|name| matches(entry, name)) {
                 return HostMatch::Listed;
             }
-            if self.has_first_label_of(entry) {
-                found = if has_domain { HostMatch::OtherDomain(entry) } else { HostMatch::UnknownDomain(entry) };
+            // An entry that names the host says more than a pattern, wherever it stands.
+            if self.is_named_by(entry) || (doubtful.is_none() && self.may_match_in_domain(entry)) {
+                doubtful = Some(entry);
             }
         }
-        found
+        match doubtful {
+            None => HostMatch::Unlisted,
+            Some(entry) if has_domain => HostMatch::OtherDomain(entry),
+            Some(entry) => HostMatch::UnknownDomain(entry),
+        }
     }
 
-    /// Whether an entry with a domain may be meant for this host, to judge by its first label.
-    fn has_first_label_of(&self, entry: &str) -> bool {
+    /// Whether an entry is this host's short name, without a wildcard, and a domain.
+    #[must_use]
+    pub(crate) fn is_named_by(&self, entry: &str) -> bool {
+        entry.split_once('.').is_some_and(|(label, _)| label == self.short_name())
+    }
+
+    /// Whether a pattern with a domain may be meant for this host, to judge by its first label.
+    fn may_match_in_domain(&self, entry: &str) -> bool {
         let Some((label, _)) = entry.split_once('.') else { return false };
-        if label == self.short_name() {
-            return true;
-        }
         // `*.example.org` selects by the domain alone. It would admit every host that knows none.
         let is_only_wildcards = label.chars().all(|c| matches!(c, '*' | '?'));
         // Patterns are how a list tells `db*` of one domain from that of another, so a host that

@@ -19,6 +19,7 @@ SENTENCES = {
     Message.NO_SUCCESS: re.compile("its latest run failed"),
     Message.FAILED: re.compile("its latest run failed"),
     Message.OTHER_PERIOD: re.compile("give each a name of its own"),
+    Message.TAKES_NEXT_RUN: re.compile("the run that failed was for"),
 }
 
 

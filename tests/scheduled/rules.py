@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from enum import Enum
 
-from history import TODAY, Counts, End, Run
+from history import COMMAND, TODAY, Counts, End, Run
 from periods import HOUR, MINUTE, UNITS, period_at
 
 KEYS_KEPT = 100
@@ -45,6 +45,7 @@ class Message(Enum):
     NO_SUCCESS = "a backfill, or a run that counts only successes, is skipped after a failure"
     OTHER_PERIOD = "a run with another period has served"
     FAILED = "the run that served has failed"
+    TAKES_NEXT_RUN = "a forced run serves another period than the one that has failed"
 
 
 def any_of(*answers: Answer) -> Answer:
@@ -262,7 +263,27 @@ class Model:
             Message.FAILED: has_failed,
             Message.NO_SUCCESS: self.expects_to_follow_failure(run, has_failed) and has_failed,
             Message.OTHER_PERIOD: not has_run and self.is_skipped_for_other_period(run),
+            Message.TAKES_NEXT_RUN: self.takes_next_run(run),
         }
+
+    def takes_next_run(self, run: Run) -> Answer:
+        """Whether a forced run for an unserved period follows the failure of a run for another."""
+        if not run.is_forced or run.period is None or run.client != COMMAND:
+            return False
+        if self.is_torn(run):
+            return Open.TORN
+        is_served = self.is_skipped(run)
+        if is_served is True or not all(self.names.get(name) for name in run.names):
+            return False
+        latest = [self.names[name][-1].run for name in run.names]
+        if any(each.end is End.SUCCESS for each in latest):
+            return False
+        keys = {recorded_key(each) for each in latest}
+        if None in keys or keys == {run.named_key}:
+            return False
+        if len(keys) > 1:
+            return Open.OUTCOME_UNKNOWN
+        return True if is_served is False else is_served
 
     def expects_to_follow_failure(self, run: Run, has_failed: Answer) -> bool:
         """Rule 7. It counts only successes, or states a key after a run that has stated none."""

@@ -56,6 +56,18 @@ class FunctionsTest(unittest.TestCase):
             # A plain run is not the job, so this is an ordinary skip.
             self.assertEqual(self.command("run", "a", "--", sys.executable, "-c", code), "")
 
+    def test_a_forced_run_around_a_skipped_call_does_not_end_the_alert(self) -> None:
+        with self.assertRaises(ZeroDivisionError):
+            distrilock.once("a", for_key="k").run(lambda *_: 1 / 0)
+        code = "import distrilock; distrilock.once('a', for_key='k').run(print)"
+        line = [program("distrilock"), "run", "--once-for", "k", "--force", "a", "--", sys.executable, "-c", code]
+        with mock.patch.dict(os.environ, {"PYTHONPATH": str(CLIENT)}):
+            forced = subprocess.run(line, capture_output=True, text=True, timeout=TIMEOUT, check=True)
+        self.assertIn("this forced run counts as failed", forced.stderr)
+        with self.assertRaises(subprocess.CalledProcessError) as check:
+            self.command("last-run", "--check", "a")
+        self.assertEqual(check.exception.returncode, 2)
+
     def test_work_that_cannot_take_its_lock_leaves_the_job_due(self) -> None:
         plain: Any = os.getpid
         with self.assertRaisesRegex(TypeError, "takes the held lock"):

@@ -1,7 +1,7 @@
 //! Mailboxes: how other tasks reach a session. A notice waits in the mailbox until the session's
 //! own task takes it out and writes it, so that only this task touches the session's socket.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, Waker};
@@ -122,6 +122,9 @@ struct Annotations {
     /// When a `look` under each name last found no ended run. It is not handed over: the clocks
     /// then show whether a run has ended during the wait.
     saw_no_end_ms: BTreeMap<LockName, u64>,
+    /// The names under which a scheduled run within this session was skipped. It is not handed
+    /// over.
+    skipped_within: BTreeSet<LockName>,
 }
 
 #[derive(Debug, Default)]
@@ -287,6 +290,16 @@ impl Mailbox {
         let inbox = self.inbox();
         let seen_ms = inbox.annotations.as_ref().and_then(|annotations| annotations.saw_no_end_ms.get(name));
         seen_ms.is_some_and(|seen_ms| clock::now_ms().saturating_sub(*seen_ms) < waited_ms)
+    }
+
+    pub(crate) fn has_skip_within(&self, name: &LockName) -> bool {
+        self.inbox().annotations.as_ref().is_some_and(|annotations| annotations.skipped_within.contains(name))
+    }
+
+    pub(crate) fn forget_skip_within(&self, name: &LockName) {
+        if let Some(annotations) = &mut self.inbox().annotations {
+            annotations.skipped_within.remove(name);
+        }
     }
 
     /// Returns the session's unanswered step of the op `once` under this name.
@@ -540,6 +553,18 @@ impl Mailboxes {
             Some(mailbox) => mailbox.description(),
             None => Description::default(),
         }
+    }
+
+    /// Remembers that a scheduled run within `session` was skipped under a name that it holds.
+    pub(crate) fn note_skip_within(&self, session: SessionId, name: &LockName) {
+        let Some(mailbox) = self.find(session) else { return };
+        let mut inbox = mailbox.inbox();
+        let names = &mut inbox.annotations.get_or_insert_default().skipped_within;
+        // No job has more names, so these are left from earlier holds.
+        if names.len() >= LOCKS_PER_REQUEST_MAX && !names.contains(name) {
+            names.clear();
+        }
+        names.insert(name.clone());
     }
 
     pub(crate) fn background(&self, session: SessionId) -> Vec<BackgroundProcess> {

@@ -97,6 +97,14 @@ impl Session {
         !self.holds_around(lock).is_empty()
     }
 
+    /// Lets the enclosing sessions that hold a lock know that this one's scheduled run under it was
+    /// skipped. Their own success may then mean that nobody has done the work.
+    pub(super) fn note_skip_for_outer_runs(&self, lock: &LockName) {
+        for hold in self.holds_around(lock) {
+            self.shared.locks.mailboxes.note_skip_within(hold.outer.session, lock);
+        }
+    }
+
     /// Whether a request cannot be granted beside the holds of enclosing sessions, so that waiting
     /// would be a deadlock. Only sessions that are certain to wait for this one count.
     pub(super) fn is_blocked_by_job(&self, lock: &LockName, want: Want, labels: &Labels) -> bool {

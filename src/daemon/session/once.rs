@@ -51,6 +51,9 @@ impl Session {
         if self.refuses_second_stamp(id.as_ref(), &lock, out) {
             return;
         }
+        if call.request.step == OnceStep::Begin {
+            self.mailbox.forget_skip_within(&lock);
+        }
         self.mailbox.add_once_call(&call);
         self.ask(&lock, RequestKind::Stamp, ReplyTo::Once(id, call), out, |asked| Input::Stamp { asked, run: None });
     }
@@ -60,10 +63,11 @@ impl Session {
         let mut reply = stamps::look(&self.shared, call, runs);
         if let Ok(reply) = &mut reply
             && reply.due == Some(false)
-            && reply.running
-            && self.is_held_around(&call.request.lock)
         {
-            reply.notices.push(notices::NESTED.to_owned());
+            self.note_skip_for_outer_runs(&call.request.lock);
+            if reply.running && self.is_held_around(&call.request.lock) {
+                reply.notices.push(notices::NESTED.to_owned());
+            }
         }
         if reply.as_ref().is_ok_and(|reply| reply.ended_ms.is_none()) {
             self.mailbox.note_no_end(&call.request.lock);
@@ -75,7 +79,13 @@ impl Session {
     pub(super) fn reply_to_once(&mut self, id: Option<&Id>, call: &OnceCall, answer: Answer, out: &mut Vec<u8>) {
         let lock = &call.request.lock;
         match (answer, call.result.get()) {
-            (Answer::Stamped(_), Some(Ok(reply))) => self.codec.send_v1(&Reply::yes(id, reply), out),
+            (Answer::Stamped(_), Some(Ok(reply))) => {
+                let mut reply = reply.clone();
+                if let OnceStep::Check { .. } = call.request.step {
+                    reply.inner_skipped = self.mailbox.has_skip_within(lock);
+                }
+                self.codec.send_v1(&Reply::yes(id, &reply), out);
+            }
             (Answer::Stamped(_), Some(Err(fault))) => self.reply_v1(id, lock, Answer::Storage(fault.clone()), out),
             // The engine has answered with an operation that an earlier request had started.
             (Answer::Stamped(_), None) => {

@@ -1,6 +1,6 @@
 //! `run --force` repeats a scheduled job, and overrides nothing else.
 
-use distrilock_testing::{Daemon, Running, V1, command, eventually, unix_ms, write_program};
+use distrilock_testing::{DISTRILOCK, Daemon, Running, V1, command, eventually, unix_ms, write_program};
 use serde_json::json;
 
 use super::support::{listed, output, run, with_settings};
@@ -63,6 +63,86 @@ fn a_forced_run_that_cannot_start_leaves_its_key_served() {
     output(&daemon, "run --once-for v1 job true");
     assert_eq!(run(&daemon, &format!("run --once-for v1 --force job {}", nested.display())).code(), 69);
     assert_eq!(output(&daemon, "run --once-for v1 job echo ran"), "");
+}
+
+/// Records a daily run that began 24 hours ago, and returns its date. Without a status, it is cut
+/// off.
+fn run_yesterday(daemon: &Daemon, name: &str, offset_h: i64, status: Option<u8>) -> String {
+    const DAY_MS: u64 = 86_400_000;
+    let run = json!({"per": "day", "at_ms": unix_ms() - DAY_MS, "offset_s": offset_h * 3600});
+    let mut step = json!({"op": "once", "lock": name, "step": "begin", "run": run, "age_ms": DAY_MS});
+    let mut session = V1::connect(&daemon.tcp());
+    session.acquire(name);
+    let begun = session.request(step.clone());
+    if let Some(status) = status {
+        step["step"] = json!("end");
+        step["status"] = json!(status);
+        step["took_ms"] = json!(1000);
+        assert_eq!(session.request(step)["ok"], true);
+    }
+    session.release(name);
+    begun["key"].as_str().expect("a daily run has a key").to_owned()
+}
+
+/// A job has failed in the evening, and is forced on the next morning.
+#[test]
+fn a_forced_run_says_that_it_takes_the_place_of_the_next_one() {
+    let daemon = Daemon::start();
+    // It is about noon there, so the day does not end meanwhile.
+    let offset_h = 12 - (unix_ms() / 3_600_000 % 24).cast_signed();
+    let day = format!("day@{offset_h:+03}:00");
+    for (name, status, options, advice) in [
+        ("a", Some(1), format!("--once-per {day}"), "--once-for DATE --late-after 27h"),
+        ("b", None, format!("--once-per {day} --late-after 76h"), "--once-for DATE --late-after 76h"),
+        (
+            "c",
+            Some(1),
+            format!("--once-per-success {day} --late-after never"),
+            "--once-for-success DATE --late-after never",
+        ),
+    ] {
+        let date = run_yesterday(&daemon, name, offset_h, status);
+        let forced = run(&daemon, &format!("run {options} --force {name} echo ran"));
+        assert_eq!((forced.code(), forced.out.as_str()), (0, "ran\n"));
+        assert!(forced.err.trim_end().ends_with(&advice.replace("DATE", &date)), "{}", forced.err);
+    }
+
+    // The advice ends the alert, and keeps today's run.
+    let date = run_yesterday(&daemon, "advised", offset_h, Some(1));
+    output(&daemon, &format!("run --once-for {date} --late-after 27h --force advised true"));
+    assert_eq!(run(&daemon, "last-run --check advised").code(), 0);
+    assert_eq!(output(&daemon, &format!("run --once-per {day} advised echo ran")), "ran\n");
+
+    // Nothing is said after a success, after a failure of today, or without --force.
+    run_yesterday(&daemon, "well", offset_h, Some(0));
+    output(&daemon, &format!("run --once-per {day} --force well true"));
+    run_yesterday(&daemon, "retried", offset_h, Some(1));
+    let failed = run(&daemon, &format!("run --once-per-success {day} retried false"));
+    assert_eq!((failed.code(), failed.err.as_str()), (1, ""));
+    output(&daemon, &format!("run --once-per-success {day} --force retried true"));
+}
+
+/// The forced command is a script that has the schedule itself, and so does nothing.
+#[test]
+fn a_forced_run_whose_inner_run_is_skipped_leaves_the_alert() {
+    let daemon = Daemon::start();
+    for (name, outer, inner) in [
+        ("a", "--once-per 1d", "--once-per 1d"),
+        ("b", "--once-for v1", "--once-for v1"),
+        ("c", "--once-per-success 1d", "--once-per-success 1d"),
+        ("d", "--once-for 2027-01-01 --late-after 27h", "--once-per 1d"),
+    ] {
+        assert_eq!(run(&daemon, &format!("run {inner} {name} false")).code(), 1);
+        let forced = run(&daemon, &format!("run {outer} --force {name} -- {DISTRILOCK} run {inner} {name} echo ran"));
+        assert!(forced.out.is_empty() && forced.err.contains("counts as failed"), "{name}: {}", forced.err);
+        assert_eq!(run(&daemon, &format!("last-run --check {name}")).code(), 2, "{name}");
+    }
+    // A period that only a success serves is still due, and one that was served stays so.
+    assert_eq!(output(&daemon, "run --once-per-success 1d c echo ran"), "ran\n");
+    assert_eq!(output(&daemon, "run --once-per 1d a echo ran"), "");
+    // The skip of another job is part of the work.
+    output(&daemon, &format!("run --once-per 1d --force a -- {DISTRILOCK} run --once-per-success 1d c false"));
+    assert_eq!(run(&daemon, "last-run --check a").code(), 0);
 }
 
 #[test]

@@ -174,6 +174,11 @@ impl Job {
         !self.asked_to_end.is_empty()
     }
 
+    /// The same for one signal.
+    pub(super) fn was_asked_by(&self, signal: Signal) -> bool {
+        self.asked_to_end.contains_key(&signal)
+    }
+
     /// Which of CMD's processes count as stopping, because a signal has asked them to end.
     /// `term_signal` counts for ever: a program that has had it is stopping or ignores it. Any
     /// other signal counts only for `kill_after`, since shells and editors survive Ctrl-C.

@@ -80,6 +80,15 @@ impl Locks {
                     format!("{host} is not one of the hosts of {lock}, where {entry} {ONLY_THE_DOMAIN_DIFFERS}");
                 Some(WrongHost { message, is_other_domain: true })
             }
+            // `db*.prod.example.org` is there to keep `db-test` out, which would otherwise serve
+            // production's period. But this host may be meant, so its run has to warn.
+            HostMatch::UnknownDomain(entry) | HostMatch::OtherDomain(entry) if !host.is_named_by(entry) => {
+                let message = format!(
+                    "{host} has not said its domain, and so is not one of the hosts of {lock}, where {entry} \
+                     {ONLY_THE_DOMAIN_DIFFERS}"
+                );
+                Some(WrongHost { message, is_other_domain: true })
+            }
             // The short name matches, and the host's real domain is unknown. Older clients never
             // send their domain, and a refusal would make their job run nowhere.
             HostMatch::UnknownDomain(entry) | HostMatch::OtherDomain(entry) => {

@@ -173,6 +173,10 @@ pub struct OnceReply {
     /// For `check`: how many other jobs have runs in the name's record.
     #[serde(skip_serializing_if = "is_zero")]
     pub other_jobs: u64,
+    /// For `check`: whether a run within this session was told that it is not due, while this
+    /// session held the lock and since its last `begin`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub inner_skipped: bool,
 }
 
 fn is_zero(count: &u64) -> bool {

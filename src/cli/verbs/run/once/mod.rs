@@ -24,8 +24,10 @@
 //!
 //! `schedule` describes the run, `steps` sends it to the daemon, and `skip` reads the replies.
 //! `record` writes the start and the end, `program` foresees whether CMD can start, and
-//! `local_zone` finds this host's zone. `older_daemon` does what earlier releases cannot.
+//! `local_zone` finds this host's zone. `older_daemon` does what earlier releases cannot, and
+//! `forced` finds out when `--force` misses its aim.
 
+mod forced;
 mod local_zone;
 mod older_daemon;
 mod program;
@@ -35,6 +37,7 @@ mod skip;
 mod steps;
 
 use std::cell::Cell;
+use std::ffi::OsStr;
 use std::future::pending;
 use std::time::Duration;
 
@@ -97,7 +100,7 @@ pub(super) async fn obtain(
     let connecting = LockPlan { pipelines: false, ..locks.clone() };
     let acquired = connecting.obtain_by(async |client, limit| run.acquire(client, &locks, &limit).await);
     let lock = acquired.await?;
-    match run.check(&lock.client).await {
+    match run.check(&lock.client, &plan.words[0]).await {
         Ok(due_run) => Ok((lock, due_run)),
         Err(error) => {
             lock.release().await;
@@ -296,7 +299,7 @@ impl Run<'_> {
         )));
     }
 
-    async fn check(&self, client: &Client) -> Result<DueRun, CommandError> {
+    async fn check(&self, client: &Client, program: &OsStr) -> Result<DueRun, CommandError> {
         if self.options.late_after.is_some() && !client.knows_once() {
             message(
                 "warning: the daemon is older than this command, and cannot record when the job is late: upgrade distrilockd",
@@ -309,12 +312,16 @@ impl Run<'_> {
         {
             return Err(skip::announce(&self.steps.schedule, &replies, deciding).into());
         }
-        let repeats_key = self.steps.schedule.serves.key().is_some() && replies.iter().all(|reply| reply.served);
+        let is_served = replies.iter().all(|reply| reply.served);
+        let repeats_key = self.steps.schedule.serves.key().is_some() && is_served;
         let previous = match skip::last_run_ms(&replies) {
             _ if repeats_key => PreviousRun::ServedTheKey,
             Some(age_ms) => PreviousRun::Aged(Duration::from_millis(age_ms).saturating_sub(self.steps.schedule.age())),
             None => PreviousRun::None,
         };
+        if self.options.force && !is_served && program::may_start(program) {
+            forced::warn_if_failure_is_earlier(client, &self.steps.schedule).await;
+        }
         Ok(DueRun::new(self.steps.clone(), previous))
     }
 }

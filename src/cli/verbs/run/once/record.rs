@@ -8,6 +8,10 @@
 //! | `--once-per` | the start counts, so a host that dies causes no second run | the end is shown |
 //! | `--once-per-success` | the start is shown | a success counts; a failure is shown |
 //! | CMD has not started | as above | a start that counts is taken back; the failure is shown |
+//! | a forced CMD has skipped a call of its own job | as above | as if not started |
+//!
+//! Many programs exit with status 0 when they are asked to end, after only their current step.
+//! Where only a success counts, such a run is recorded as if the signal had ended it.
 //!
 //! If CMD is expected not to start (`may_start`), nothing is written beforehand, so that no other
 //! host is misled. If it does start, the writes afterwards are as above, and `--once-per` then
@@ -16,8 +20,10 @@
 use std::ffi::OsStr;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use tokio::time::timeout;
 
+use super::forced::has_skipped_inner_run;
 use super::program::may_start;
 use super::schedule::{RECORD_TIME_MAX, SHOW_TIME_MAX, since};
 use super::skip::pass_on_notices;
@@ -28,6 +34,7 @@ use crate::cli::error::CommandError;
 use crate::cli::options::Once;
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
+use crate::cli::verbs::run::children::Ending;
 use distrilock_client::{BootTime, Client, ErrorWord, RequestError};
 use distrilock_protocol::v1::OnceStep;
 
@@ -88,6 +95,20 @@ impl DueRun {
         }
     }
 
+    /// Returns the status to record for a CMD that has exited with `status` after `signal` had
+    /// asked it to end. The user is told if that is another one.
+    pub(in crate::cli::verbs::run) fn status_after_interruption(&self, status: u8, signal: Signal) -> u8 {
+        if status != status::DONE || self.steps.schedule.once != Once::PerSuccess {
+            return status;
+        }
+        message(&escaped(&format!(
+            "warning: {}: the command exited with status 0 after {signal}, so its work may be unfinished; this run \
+             counts as failed",
+            self.steps.schedule.shown_names
+        )));
+        Ending::Signal(signal).status()
+    }
+
     /// Whether [`Self::record_end`] has to make a write that counts, after this exit status.
     pub(in crate::cli::verbs::run) fn counts_at_end(&self, status: u8) -> bool {
         match self.steps.schedule.once {
@@ -109,6 +130,15 @@ impl DueRun {
         const CONSEQUENCE: &str = "the run may not be recorded";
         // A duration of zero marks a command that has not started.
         let end = OnceStep::End { status, took_ms: millis(since(cmd_began)).max(1) };
+        if status == status::DONE && self.steps.schedule.is_forced && has_skipped_inner_run(client, &self.steps).await {
+            message(&escaped(&format!(
+                "warning: {}: this forced run counts as failed, because its command has called the job again, and \
+                 that call was skipped; force a command that does the work itself",
+                self.steps.schedule.shown_names
+            )));
+            self.record_not_started(client).await;
+            return Ok(());
+        }
         if self.counts_at_end(status) {
             if self.steps.schedule.once == Once::PerSuccess {
                 return self.count(client, CONSEQUENCE, end).await;
@@ -122,7 +152,7 @@ impl DueRun {
         Ok(())
     }
 
-    /// Records that CMD has not started, so that the job stays due.
+    /// Records that CMD, or its work, has not started, so that the job stays due.
     pub(in crate::cli::verbs::run) async fn record_not_started(&self, client: &Client) {
         if self.is_counted
             && let Err(error) = self.take_back(client).await

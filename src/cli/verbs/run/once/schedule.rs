@@ -27,6 +27,8 @@ pub(super) struct Schedule {
     pub(super) once: Once,
     /// The time, calendar period or key for which this run makes others needless.
     pub(super) serves: Serves,
+    /// Whether the run has `--force`.
+    pub(super) is_forced: bool,
     /// When `distrilock run` began.
     pub(super) began: BootTime,
     /// The NAMEs, which are the job. Its resources have no record.
@@ -70,7 +72,7 @@ impl Schedule {
             }
         }
         let shown_names = options.acquire.names.shown();
-        Ok(Self { once, serves: Serves::of(&run)?, began, names, shown_names, run })
+        Ok(Self { once, serves: Serves::of(&run)?, is_forced: options.force, began, names, shown_names, run })
     }
 
     pub(super) fn age(&self) -> Duration {
