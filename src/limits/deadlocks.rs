@@ -48,7 +48,7 @@ pub(crate) const TIE_SEARCHES_MAX: usize = 256;
 
 /// By how many milliseconds boards can be wrong about when a request came. If a lock is held
 /// shared, `monitors::deadlocks::graph` moves a waiting reader behind the first writer, if it seems
-/// to be ahead of that by less than this.
+/// to be ahead of a writer at another daemon by less than this.
 pub(crate) const ORDER_DOUBT_MS: i64 = 1000;
 
 /// How many holds and waits a board shows for the search for deadlocks: as many as locks.

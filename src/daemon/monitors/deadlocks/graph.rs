@@ -124,11 +124,11 @@ impl<'a> Graph<'a> {
     ///
     /// This is more cautious than `choose_victims`, which breaks a cycle of plain holds and waits
     /// within one daemon in spite of time limits.
-    pub(super) fn deadlocks(&self, pools: &Pools) -> Vec<Deadlock> {
+    pub(super) fn deadlocks(&self, pools: &Pools, is_paused: &dyn Fn(&LockName) -> bool) -> Vec<Deadlock> {
         let enclosed = self.certainly_enclosed();
         let with_time_limit: BTreeSet<_> =
             self.nodes().filter(|(_, node)| node.party.has_deadline).map(|(at, _)| at).collect();
-        let queues = self.queues();
+        let queues = self.queues(is_paused);
         let all_nesting = nesting(&enclosed, |_| true);
         // A session is not stuck either if an unknown order of equal ranks may let it go first.
         let not_stuck = may_continue(&queues, pools, &all_nesting, &with_time_limit, |waiter| self.lane(waiter));
@@ -166,7 +166,7 @@ impl<'a> Graph<'a> {
 
     /// Merges the waiters and holders of all daemons into one queue for each lock that is waited
     /// for.
-    fn queues(&self) -> Vec<Queue> {
+    fn queues(&self, is_paused: &dyn Fn(&LockName) -> bool) -> Vec<Queue> {
         let mut queues: BTreeMap<&LockName, Queue> = BTreeMap::new();
         for (session, node) in self.nodes() {
             for wait in &node.party.waits {
@@ -182,22 +182,24 @@ impl<'a> Graph<'a> {
             }
         }
         for queue in queues.values_mut() {
-            self.sort_waiters(queue);
+            self.sort_waiters(queue, is_paused);
         }
         queues.into_values().collect()
     }
 
     /// Puts the waiters of a queue in the order in which they are served, the lowest rank first.
-    fn sort_waiters(&self, queue: &mut Queue) {
+    fn sort_waiters(&self, queue: &mut Queue, is_paused: &dyn Fn(&LockName) -> bool) {
         queue.waiters.sort_by_cached_key(|waiter| (waiter.rank, self.lane(waiter), self.tie_break(waiter)));
-        if queue.holders.iter().any(|holder| holder.mode == Mode::Shared) {
+        // In a pause, a reader waits even if it is first, so its waiting says nothing of the order.
+        if queue.holders.iter().any(|holder| holder.mode == Mode::Shared) && !is_paused(&queue.name) {
             self.move_readers_behind_first_writer(&mut queue.waiters);
         }
     }
 
     /// Corrects the order of the `waiters` for a lock that is held shared. Ranks from boards may be
     /// off by [`ORDER_DOUBT_MS`], so a reader may seem to be just ahead of the writer that it waits
-    /// behind. A reader that is really ahead of all writers would have been granted.
+    /// behind. A reader that is really ahead of all writers has usually been granted. The order at
+    /// one daemon is exact, so only a writer at another daemon than the reader's is in doubt.
     ///
     /// The move can split the requests of one rank and lane, which `may_continue` expects together.
     /// It then takes each part for a tie or a lane of its own. That adds no deadlock, since it only
@@ -214,8 +216,19 @@ impl<'a> Graph<'a> {
                 return;
             }
         }
-        let is_certainly_ahead = |reader: &Waiting| reader.rank.saturating_add(ORDER_DOUBT_MS) <= writer_rank;
-        let first_moved = waiters[..first_writer].partition_point(is_certainly_ahead);
+        // A reader that is known to be first may wait for something that the graph lacks, such as
+        // a writer at a daemon without a board, and is granted when that has gone.
+        let daemon_of = |waiter: &Waiting| self.node(waiter.session).daemon;
+        let writer_daemon = daemon_of(&waiters[first_writer]);
+        let writer_elsewhere = waiters.iter().find(|waiter| is_writer(waiter) && daemon_of(waiter) != writer_daemon);
+        let may_be_behind = |reader: &Waiting| {
+            let doubt_ends = reader.rank.saturating_add(ORDER_DOUBT_MS);
+            if daemon_of(reader) == writer_daemon {
+                return writer_elsewhere.is_some_and(|writer| writer.rank < doubt_ends);
+            }
+            writer_rank < doubt_ends
+        };
+        let Some(first_moved) = waiters[..first_writer].iter().position(may_be_behind) else { return };
         waiters[first_moved..=first_writer].rotate_right(1);
     }
 }
@@ -239,6 +252,10 @@ mod tests {
     /// A reader with the rank 5000 holds `x` and waits for `db`, whose shared holder waits for `x`.
     /// So it is stuck if it stands behind a writer that stays. Writers have these ranks.
     fn is_deadlock(staying: i64, with_time_limit: Option<i64>) -> bool {
+        is_deadlock_with_pauses(staying, with_time_limit, &[])
+    }
+
+    fn is_deadlock_with_pauses(staying: i64, with_time_limit: Option<i64>, paused: &[&str]) -> bool {
         let reader = holding(party(1, "db", "Shared", 5000), "x", "Exclusive");
         let holder = holding(party(1, "x", "Exclusive", 0), "db", "Shared");
         let mut elsewhere = vec![holder, party(2, "db", "Exclusive", staying)];
@@ -251,7 +268,7 @@ mod tests {
             writer.has_deadline = true;
         }
         let boards = [RemoteWaits { node: "db2".into(), written_ms: 0, behind_ms: 0, waits }];
-        !Graph::new(&own, &boards).deadlocks(&Pools::new()).is_empty()
+        !Graph::new(&own, &boards).deadlocks(&Pools::new(), &|lock| paused.contains(&lock.as_str())).is_empty()
     }
 
     /// The only writer seems to have come just after the reader, or long after it.
@@ -269,5 +286,42 @@ mod tests {
             assert!(!is_deadlock(5100, Some(rank)), "{rank}");
         }
         assert!(is_deadlock(4900, Some(4800)));
+    }
+
+    /// The reader may wait only for the end of the pause, unless a writer has come before it.
+    #[test]
+    fn a_reader_is_not_refused_for_waiting_in_a_pause() {
+        assert!(!is_deadlock_with_pauses(5100, None, &["db"]));
+        assert!(is_deadlock_with_pauses(4900, None, &["db"]));
+        assert!(is_deadlock_with_pauses(5100, None, &["x"]));
+    }
+
+    /// The same cycle, with one writer at the reader's own daemon, and perhaps one at another.
+    fn is_deadlock_beside_writer(own_writer: i64, writer_elsewhere: Option<i64>) -> bool {
+        let reader = holding(party(1, "db", "Shared", 5000), "x", "Exclusive");
+        let own = [reader, party(2, "db", "Exclusive", own_writer)];
+        let mut elsewhere = vec![holding(party(1, "x", "Exclusive", 0), "db", "Shared")];
+        if let Some(rank) = writer_elsewhere {
+            elsewhere.push(party(2, "db", "Exclusive", rank));
+        }
+        let own: Waits = serde_json::from_value(json!({"daemon": 2, "sessions": own})).unwrap();
+        let waits: Waits = serde_json::from_value(json!({"daemon": 1, "sessions": elsewhere})).unwrap();
+        let boards = [RemoteWaits { node: "db2".into(), written_ms: 0, behind_ms: 0, waits }];
+        !Graph::new(&own, &boards).deadlocks(&Pools::new(), &|_| false).is_empty()
+    }
+
+    /// The reader waits for a writer that no board shows. Its own daemon knows that it goes before
+    /// the writer that came next.
+    #[test]
+    fn a_reader_stays_ahead_of_a_later_writer_at_its_own_daemon() {
+        assert!(!is_deadlock_beside_writer(5100, None));
+        assert!(!is_deadlock_beside_writer(5100, Some(6100)));
+    }
+
+    #[test]
+    fn a_later_writer_at_the_readers_daemon_hides_no_deadlock() {
+        assert!(is_deadlock_beside_writer(4900, None));
+        assert!(is_deadlock_beside_writer(5100, Some(4900)));
+        assert!(is_deadlock_beside_writer(5100, Some(5200)));
     }
 }

@@ -252,10 +252,12 @@ impl Deadlocks {
         let parties = remote_waits.iter().flat_map(|board| &board.waits.sessions).chain(&own.sessions);
         let waits_for_pools = parties.flat_map(|party| &party.waits).filter(|wait| wait.mode == Mode::POOL);
         let pools = self.pools(waits_for_pools.map(|wait| &wait.lock));
+        let settings = self.locks.name_settings.current();
         let evidence = Evidence {
             own: &own,
             boards: &remote_waits,
             pools: &pools,
+            is_paused: &|lock| settings.pause(lock).is_some(),
             read,
             read_age_ms,
             now_ms,

@@ -53,6 +53,8 @@ pub(super) struct Evidence<'a> {
     pub(super) boards: &'a [RemoteWaits],
     /// The pools that sessions wait for, as this daemon knows them.
     pub(super) pools: &'a Pools,
+    /// Whether a whole lock is paused or reserved.
+    pub(super) is_paused: &'a dyn Fn(&LockName) -> bool,
     /// When the boards were read, which tells one reading from another. `None` if they were not.
     pub(super) read: Option<Instant>,
     /// How long before `now_ms` that was. Boards are read only on demand, so it can be days.
@@ -157,7 +159,7 @@ impl Suspicions {
             // All daemons have to find the same victim, so this one uses only what it shows them.
             let shown = evidence.own.shown(evidence.now_ms);
             let graph = Graph::new(&shown, evidence.boards);
-            for deadlock in &graph.deadlocks(evidence.pools) {
+            for deadlock in &graph.deadlocks(evidence.pools, evidence.is_paused) {
                 review.check_cycle(&graph, deadlock);
             }
         }
@@ -311,8 +313,17 @@ mod tests {
             let boards = &[RemoteWaits { node: "db2".into(), written_ms, behind_ms: 0, waits }];
             let (read, now_ms) = (Some(begun + Duration::from_secs(*second)), 10_000 + second * 1000);
             let (pools, identity) = (&Pools::new(), &|_| Identity::default());
-            let evidence =
-                Evidence { own: &own, boards, pools, read, read_age_ms: 0, now_ms, access: &access, identity };
+            let evidence = Evidence {
+                own: &own,
+                boards,
+                pools,
+                is_paused: &|_| false,
+                read,
+                read_age_ms: 0,
+                now_ms,
+                access: &access,
+                identity,
+            };
             !suspicions.review(&evidence).is_empty()
         })
     }
@@ -335,7 +346,11 @@ mod tests {
             let outer = json!({"session": 2, "holds": job["holds"], "job": {"identity": 0, "key": [7, encloses]}});
             let inner = json!({"session": 3, "waits": job["waits"], "job": {"identity": 0, "within": [7]}});
             let own = serde_json::from_value(json!({"daemon": 1, "sessions": [other, outer, inner]})).unwrap();
-            assert_eq!(Graph::new(&own, &[]).deadlocks(&Pools::new()).len(), count, "{encloses} {has_deadline}");
+            assert_eq!(
+                Graph::new(&own, &[]).deadlocks(&Pools::new(), &|_| false).len(),
+                count,
+                "{encloses} {has_deadline}"
+            );
         }
     }
 
@@ -353,6 +368,7 @@ mod tests {
                 own: &own,
                 boards: &boards,
                 pools: &Pools::new(),
+                is_paused: &|_| false,
                 read: Some(Instant::now()),
                 read_age_ms,
                 now_ms: 65_000,

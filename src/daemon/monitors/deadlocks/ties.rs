@@ -127,7 +127,7 @@ mod tests {
         let own = waits(2, [beside_small, &[small]].concat());
         let other = waits(1, [elsewhere, &[holder]].concat());
         let boards = [RemoteWaits { node: "db2".into(), written_ms: 0, behind_ms: 0, waits: other }];
-        !Graph::new(&own, &boards).deadlocks(&Pools::new()).is_empty()
+        !Graph::new(&own, &boards).deadlocks(&Pools::new(), &|_| false).is_empty()
     }
 
     /// The order of arrival decides, whichever session has the lower number.
