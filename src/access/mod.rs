@@ -164,16 +164,27 @@ impl Access {
     /// Warnings about rules that are valid, but cannot do what they seem to say, or that others can
     /// remove. Looking at their directories and groups can block.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let Some(rules) = self.rules() else { return Vec::new() };
-        let mut warnings = rules.warnings(&self.path);
-        if let Some(exposure) = directories::exposure(&self.path) {
-            warnings.push(format!(
-                "access rules {}: others can remove them, or put other rules in their place, since {exposure}; keep \
-                 them where only root and the daemon's user can write",
-                self.path.display()
-            ));
-        }
+        let mut warnings = self.warnings_of_content();
+        warnings.extend(self.warning_of_place());
         warnings
+    }
+
+    /// The [warnings](Self::warnings) that hold wherever the file lies.
+    pub(crate) fn warnings_of_content(&self) -> Vec<String> {
+        self.rules().map(|rules| rules.warnings(&self.path)).unwrap_or_default()
+    }
+
+    /// The [warning](Self::warnings) that others can remove the rules, if they can.
+    pub(crate) fn warning_of_place(&self) -> Option<String> {
+        if !self.has_rules() {
+            return None;
+        }
+        let exposure = directories::exposure(&self.path)?;
+        Some(format!(
+            "access rules {}: others can remove them, or put other rules in their place, since {exposure}; keep \
+             them where only root and the daemon's user can write",
+            self.path.display()
+        ))
     }
 
     /// Where the rules in force name a token that they do not have, if they do.

@@ -99,10 +99,17 @@ fn access(settings: &Settings) -> Finding {
     const CHECK: &str = "access";
     const WHY: &str = "whoever may lock can keep others waiting";
     let admits_strangers = strangers_can_connect(settings);
+    // Tools such as Ansible check a new file in a temporary directory before they install it. Only
+    // the user knows whether a daemon will read a named file where it lies.
+    let may_be_staged = settings.access.as_deref().is_some_and(|path| path != Path::new(DEFAULT_FILE));
     match Access::open(settings) {
         Err(error) => {
             Finding::wrong(CHECK, WHY, error.to_string(), "correct the file; a daemon does not start with it")
         }
+        Ok(access) if may_be_staged && access.warnings_of_content().is_empty() => match access.warning_of_place() {
+            Some(found) => Finding::note(CHECK, WHY, found, "move the file before a daemon uses it".to_owned()),
+            None => Finding::ok(CHECK, WHY, "by access rules"),
+        },
         Ok(access) if !access.warnings().is_empty() => {
             Finding::warning(CHECK, WHY, access.warnings().join("; "), "correct the file, and reload the daemon")
         }

@@ -318,6 +318,36 @@ fn rules_that_others_can_remove_get_a_warning() {
     }
 }
 
+/// New rules are checked in a directory that others can write to, before they are installed. Only
+/// their content decides the status.
+#[test]
+fn staged_rules_are_judged_by_their_content() {
+    let folder = TempDir::new_in("/tmp").unwrap();
+    let [locks, staging] = ["locks", "staging"].map(|name| folder.path().join(name));
+    fs::create_dir(&locks).unwrap();
+    fs::create_dir(&staging).unwrap();
+    fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
+    let check = |mode: u32, rule: &str| {
+        let rules = staging.join("source");
+        fs::write(&rules, format!("rule = [{rule}]")).unwrap();
+        fs::set_permissions(&staging, Permissions::from_mode(mode)).unwrap();
+        let mut check = std::process::Command::new(distrilock_testing::BINARY);
+        let output = check.arg("--check").arg("-d").arg(&locks).arg("--access").arg(&rules).output().unwrap();
+        let said = String::from_utf8(output.stdout).unwrap();
+        let finding = said.lines().find(|line| line.contains(" access: ")).unwrap().to_owned();
+        (output.status.code(), finding)
+    };
+    let valid = "{who = ['local'], may = ['lock']}";
+    // The machine may cause warnings of its own.
+    let (status_in_private, _) = check(0o700, valid);
+    let (status, finding) = check(0o777, valid);
+    assert_eq!(status, status_in_private, "{finding}");
+    assert!(finding.starts_with("note ") && finding.contains("others can remove"), "{finding}");
+
+    let (status, finding) = check(0o777, "{who = ['token:missing'], may = ['lock']}");
+    assert!(status != Some(0) && finding.starts_with("warning "), "{finding}");
+}
+
 /// Who may hold a lock only for a while is told to stop after it, and others are not.
 #[test]
 fn held_for_too_long() {
