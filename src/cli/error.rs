@@ -269,7 +269,9 @@ pub(super) fn status_of_connect(error: &ConnectError) -> u8 {
 
 fn status_of_failure(failure: &ServerError) -> u8 {
     match failure {
-        ServerError::Stranger { .. } | ServerError::Version { .. } => status::PROTOCOL,
+        ServerError::Stranger { .. } | ServerError::NotAdmitted { .. } | ServerError::Version { .. } => {
+            status::PROTOCOL
+        }
         ServerError::Refused { word, .. } => status_of_word(word.as_str()),
         ServerError::NoTime { .. } => status::REFUSED,
         _ => status::UNREACHABLE,

@@ -103,6 +103,13 @@ pub enum ServerError {
         /// What it sent.
         what: String,
     },
+    /// The daemon, or a proxy in front of it, refuses to open a WebSocket connection. The daemon
+    /// does so if it is called by a name that it does not know, or has no room for a session.
+    #[error("it refuses the WebSocket connection: {what}")]
+    NotAdmitted {
+        /// The HTTP status, and the server's explanation if there is one.
+        what: String,
+    },
     /// The server speaks another version of the protocol.
     #[error("it speaks version {version} of the protocol, and this program version {VERSION}; upgrade the older one")]
     Version {

@@ -600,6 +600,27 @@ async fn strangers_are_told_apart() -> Outcome {
     Ok(())
 }
 
+/// The WebSocket port refuses a name that the daemon does not know, and a proxy refuses by itself.
+/// The error has the daemon's remedy, and blames neither the protocol nor the port.
+#[tokio::test]
+async fn a_refused_websocket_is_no_foreign_protocol() -> Outcome {
+    let refusal = async |address: String| {
+        let error = Client::connect(&[server(&format!("ws://{address}"))]).await.unwrap_err().to_string();
+        error.split_once("it refuses the WebSocket connection: ").expect(&error).1.to_owned()
+    };
+    // The resolver reads 127.1 as 127.0.0.1 (inet_aton(3)), but the daemon takes it for a name.
+    let alias = |daemon: &Daemon| format!("127.1:{}", daemon.ws().rsplit(':').next().expect("it has a port"));
+    let daemon = Daemon::start();
+    let said = refusal(alias(&daemon)).await;
+    assert!(said.starts_with("HTTP 403: ") && said.ends_with("use --allow-host 127.1"), "{said}");
+
+    let page = b"HTTP/1.1 403 Forbidden\r\nContent-Type: text/html\r\n\r\n<h1>No</h1>";
+    assert_eq!(refusal(stranger(page, false)).await, "HTTP 403 Forbidden");
+    let text = b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: text/plain\r\n\r\nfull\x1b[2J\n";
+    assert_eq!(refusal(stranger(text, false)).await, "HTTP 503: full\u{fffd}[2J");
+    Ok(())
+}
+
 /// Nobody listens: the error names each address, the reason, and the remedy. The next server is
 /// tried.
 #[tokio::test]

@@ -7,6 +7,9 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::{Sink, Stream};
 use tokio_tungstenite::tungstenite::error::ProtocolError;
+use tokio_tungstenite::tungstenite::handshake::client::Response;
+use tokio_tungstenite::tungstenite::http::StatusCode;
+use tokio_tungstenite::tungstenite::http::header::CONTENT_TYPE;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{WebSocketStream, client_async_with_config};
@@ -47,6 +50,7 @@ impl WebSocket {
             Err(Error::ConnectionClosed | Error::Protocol(ProtocolError::HandshakeIncomplete)) => {
                 Err(ServerError::Ended(DisconnectedError::Closed))
             }
+            Err(Error::Http(response)) if is_refusal(&response) => Err(not_admitted(&response)),
             Err(error) => Err(ServerError::Stranger { what: shown(&error.to_string()) }),
         }
     }
@@ -106,6 +110,24 @@ impl WebSocket {
             }
         }
     }
+}
+
+/// Whether it has a status with which a daemon refuses a correct handshake at the right address.
+fn is_refusal(response: &Response) -> bool {
+    [StatusCode::FORBIDDEN, StatusCode::SERVICE_UNAVAILABLE].contains(&response.status())
+}
+
+/// Passes on the daemon's explanation, which names the remedy. A proxy's page of HTML is left out.
+fn not_admitted(response: &Response) -> ServerError {
+    let status = response.status();
+    let is_text = response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"));
+    // This is the part of the body that has come with the headers. A daemon writes both at once.
+    let body = String::from_utf8_lossy(response.body().as_deref().unwrap_or_default());
+    let explanation = body.trim();
+    if !is_text || explanation.is_empty() {
+        return ServerError::NotAdmitted { what: format!("HTTP {status}") };
+    }
+    ServerError::NotAdmitted { what: format!("HTTP {}: {}", status.as_u16(), shown(explanation)) }
 }
 
 fn disconnected(error: &Error) -> DisconnectedError {
