@@ -202,6 +202,25 @@ fn without_rules_the_page_gives_a_command() {
     is_content(&browser);
 }
 
+/// Some values begin or end with spaces, in the last line too. Only the edited lines change.
+#[test]
+fn labels_that_are_not_edited_keep_their_values() {
+    let folder = TempDir::new().expect("a folder");
+    let daemon = permissive_daemon(&folder);
+    let mut admin = session(&daemon, json!({}));
+    let labels = json!({"blank": " ", "board": "rpi4", "note": " x ", "old": "1", "prompt": "login: "});
+    configure(&mut admin, &json!({"do": "set", "name": "rig", "members": [{"name": "a", "labels": labels}]}));
+    let browser = open(&daemon);
+    go(&browser, "view=members&open=rig/a");
+    begin(&browser, "Label a", &[]);
+    let shown = browser.value("document.getElementById('act-labels').value");
+    let shown = shown.as_str().expect("text");
+    fill(&browser, &[("labels", &shown.replace("rpi4", " rpi5 ").replace("old=1\n", "").replace(" x ", "x"))]);
+    confirm(&browser, "has its new labels");
+    let labels = json!({"blank": " ", "board": "rpi5", "note": "x", "prompt": "login: "});
+    assert_eq!(settings(&mut admin, "rig")["members"][0]["labels"], labels);
+}
+
 /// Pools are changed and a waiter is kicked. When the daemon dies before it answers, the page
 /// claims neither success nor failure.
 #[test]

@@ -125,6 +125,15 @@ function labelsIn(text) {
   return Object.fromEntries(text.split("\n").filter((line) => line.trim()).map(pair));
 }
 
+/** The labels whose lines were edited. The others are left out, so they keep their spaces. */
+function labelChanges(before, text) {
+  const lines = text.split("\n");
+  const oldLines = Object.entries(before).map(labelText);
+  // An empty value removes a label.
+  const removed = Object.entries(before).filter((label) => !lines.includes(labelText(label))).map(([key]) => [key, ""]);
+  return { ...Object.fromEntries(removed), ...labelsIn(lines.filter((line) => !oldLines.includes(line)).join("\n")) };
+}
+
 const adding = (name) => ({
   effect: "Waiting jobs can get it at once.",
   fields: { member: "", labels: "" },
@@ -139,8 +148,7 @@ const labelling = (name, member, before) => ({
   fields: { labels: Object.entries(before).map(labelText).join("\n") },
   run({ labels: text }) {
     if (membersOf(name).get(member)?.isRemoved !== false) throw new Error("The member has been removed meanwhile.");
-    // An empty value removes a label.
-    const labels = { ...Object.fromEntries(Object.keys(before).map((key) => [key, ""])), ...labelsIn(text) };
+    const labels = labelChanges(before, text);
     return configure({ do: "set", name, members: [{ name: member, labels }] }, `${subjectOf(name, member)} has its new labels.`);
   },
 });

@@ -10,7 +10,9 @@
  */
 let action = null;
 
-const fieldValues = () => Object.fromEntries(Object.keys(action.fields ?? {}).map((name) => [name, at(`act-${name}`).value.trim()]));
+/** A field of several lines stays as it is: its last line may end with a space that was not typed. */
+const valueOfField = (field) => (field.type === "textarea" ? field.value : field.value.trim());
+const fieldValues = () => Object.fromEntries(Object.keys(action.fields ?? {}).map((name) => [name, valueOfField(at(`act-${name}`))]));
 
 function showField(name, value) {
   const field = at(`act-${name}`);
