@@ -191,3 +191,54 @@ members."host:5555" = { a = "true", b = "2", labels = "a b" }
     assert_eq!(ended(command(&site.daemon.tcp(), &["run", "-n", "--pool", "lab", "--where", "b=2", "true"])).code(), 1);
     site.expect("pool set lab --order rotate --pause-after 0", 0, "lab: 4 members\n");
 }
+
+/// A client may see only the rigs. Its export is whole while there are no other settings. Then it
+/// is partial, which the status says, and nobody can apply it.
+#[test]
+fn an_export_with_hidden_names_does_not_pass_for_complete() {
+    let folder = TempDir::new().expect("a folder");
+    let rules = folder.path().join("access.toml");
+    let administrator = format!("{{who = ['unix:{}'], may = ['lock', 'configure']}}", nix::unistd::geteuid());
+    fs::write(&rules, format!("rule = [{administrator}, {{who = ['anyone'], names = ['rig*'], may = ['lock']}}]"))
+        .expect("it is ours");
+    let socket = format!("unix:{}", folder.path().join("socket").display());
+    let daemon = Daemon::setup().tcp("127.0.0.1:0").tcp(&socket).flag("--access", &rules.to_string_lossy()).start();
+    let site = Site { daemon, socket, folder };
+    let export = || ended(command(&site.daemon.tcp(), &["pool", "export"]));
+    site.expect("pool set rig rig1 rig2", 0, "2 members");
+    // An export has no pauses, so it lacks nothing if they are hidden.
+    site.expect("pause deploy --reason freeze", 0, "paused");
+    let whole = export();
+    assert_eq!((whole.code(), whole.out + &whole.err), site.says("pool export"));
+
+    site.expect("pool set backup --hosts elsewhere.invalid", 0, "hosts");
+    site.expect("pool set seats --size 8", 0, "size 8");
+    let partial = export();
+    assert!(partial.code() == 77 && partial.err.contains("hide 2 of the names"), "{}", partial.err);
+    assert!(partial.out.contains("[rig]") && !partial.out.contains("\n# end of export"), "{}", partial.out);
+    site.expect(&format!("pool apply {}", site.file(&partial.out)), 65, "lacks the names");
+    site.expect("pool export", 0, "[seats]");
+}
+
+/// A file replaces a pool with a size by another. The command warns only while a job has a slot of
+/// the old one, even if that job has just begun at another daemon.
+#[test]
+fn renaming_a_busy_pool_with_a_size_gets_a_warning() {
+    let site = Site::new();
+    let other = Daemon::setup().directory(site.daemon.directory()).start();
+    let apply = |options: &str, text: &str| site.expect(&format!("pool apply {options}{}", site.file(text)), 0, "");
+    apply("", "idle.size = 1\nlic.size = 1\n");
+    let job = Running::start(command(&other.tcp(), &["run", "--pool", "lic", "sleep", "1000"]));
+    job.tree.waits_for("sleep 1000");
+    for harmless in ["idle.size = 1\n", "lic.size = 1\nnew.size = 1\n", "idle.size = 1\nrig.members = ['a']\n"] {
+        let said = apply("--dry-run ", harmless);
+        assert!(!said.contains("in use"), "{harmless}: {said}");
+    }
+    let said = apply("--dry-run ", "one.size = 1\ntwo.size = 1\n");
+    assert!(said.contains("lic is still in use, and no new pool counts its jobs"), "{said}");
+    for options in ["--dry-run ", ""] {
+        let said = apply(options, "licence.size = 1\n");
+        assert!(said.contains("lic is still in use, and licence does not count its jobs"), "{said}");
+        assert!(!said.contains("idle is still"), "{said}");
+    }
+}

@@ -27,6 +27,14 @@ const PART_BYTES_MAX: usize = FRAME_BYTES_MAX - 256;
 /// More pages than the settings of any daemon fill, even if reading has to restart a few times.
 const PAGES_MAX: usize = 100_000;
 
+/// What all pages of one reading have said.
+struct Reading {
+    revision: u64,
+    names: Vec<NameSettings>,
+    /// See [`SettingsPage::defined_total`].
+    defined_total: Option<usize>,
+}
+
 impl Client {
     /// Returns the settings of all names that this session may see, in the order of the names. See
     /// [`configure`](Self::configure) for an example.
@@ -41,7 +49,17 @@ impl Client {
     /// Returns the revision of the settings, and those of all names that this session may see.
     #[doc(hidden)]
     pub async fn settings_with_revision(&self) -> Result<(u64, Vec<NameSettings>), RequestError> {
-        self.read_settings(SettingsQuery::default()).await
+        let Reading { revision, names, .. } = self.read_settings(SettingsQuery::default()).await?;
+        Ok((revision, names))
+    }
+
+    /// Returns the settings of all names that this session may see, and how many further names
+    /// have settings other than pauses. That count is always 0 from a daemon up to 0.8.
+    #[doc(hidden)]
+    pub async fn settings_with_hidden_count(&self) -> Result<(Vec<NameSettings>, usize), RequestError> {
+        let Reading { names, defined_total, .. } = self.read_settings(SettingsQuery::default()).await?;
+        let seen_count = names.iter().filter(|settings| settings.is_defined()).count();
+        Ok((names, defined_total.unwrap_or(0).saturating_sub(seen_count)))
     }
 
     /// Returns the settings of one name, or of one pattern as it is written. See
@@ -50,7 +68,7 @@ impl Client {
     /// # Errors
     /// Those of [`settings`](Self::settings).
     pub async fn settings_of(&self, name: &str) -> Result<Option<NameSettings>, RequestError> {
-        Ok(self.read_settings(SettingsQuery { name: Some(name.into()), ..SettingsQuery::default() }).await?.1.pop())
+        Ok(self.read_settings(SettingsQuery { name: Some(name.into()), ..SettingsQuery::default() }).await?.names.pop())
     }
 
     /// Returns the settings of the names and patterns that have pauses. See
@@ -59,7 +77,7 @@ impl Client {
     /// # Errors
     /// Those of [`settings`](Self::settings).
     pub async fn pauses(&self) -> Result<Vec<NameSettings>, RequestError> {
-        Ok(self.read_settings(SettingsQuery { paused: true, ..SettingsQuery::default() }).await?.1)
+        Ok(self.read_settings(SettingsQuery { paused: true, ..SettingsQuery::default() }).await?.names)
     }
 
     /// Returns why the settings of a lock do not allow this session's host, if the daemon says so.
@@ -88,9 +106,8 @@ impl Client {
         self.ask(&RequestObject::from(&Op::CheckHost(lock.clone()))).await.unwrap_or_default()
     }
 
-    /// Reads all pages, and returns their revision with their names. It restarts if the settings
-    /// change between two pages.
-    async fn read_settings(&self, mut query: SettingsQuery) -> Result<(u64, Vec<NameSettings>), RequestError> {
+    /// Reads all pages. It restarts if the settings change between two pages.
+    async fn read_settings(&self, mut query: SettingsQuery) -> Result<Reading, RequestError> {
         let mut names = Vec::<NameSettings>::new();
         let mut revision = None;
         for _ in 0..PAGES_MAX {
@@ -111,7 +128,7 @@ impl Client {
             }
             names.extend(page.names);
             if !page.more {
-                return Ok((page.revision, names));
+                return Ok(Reading { revision: page.revision, names, defined_total: page.defined_total });
             }
         }
         Err(RequestError::EndlessList { locks: names.len() })

@@ -9,6 +9,7 @@ use super::advice::{PASSES_TO_NO_POOL, has_member, warn};
 use super::change::{failure, failure_of_pools, is_unknown_change, report};
 use super::file::{self, FileError};
 use super::members::{Additions, Stage};
+use super::renamed::warn_of_uncounted_jobs;
 use super::table;
 use super::target::Target;
 use crate::cli::error::CommandError;
@@ -65,6 +66,7 @@ pub(super) async fn apply(
                 Ok(()) => additions.warn(client, Stage::DryRun).await,
                 Err(refusal) => warn(&format!("this would be refused now: {refusal}")),
             }
+            warn_of_uncounted_jobs(client, &present, wanted).await;
             return Ok(status::DONE);
         }
         additions.refuse_moves_in_use(client).await?;
@@ -79,6 +81,7 @@ pub(super) async fn apply(
         };
         let status = report(&done.map_err(failure_of_pools(client))?, reply, text)?;
         additions.warn(client, Stage::Done).await;
+        warn_of_uncounted_jobs(client, &present, wanted).await;
         return Ok(status);
     }
 }

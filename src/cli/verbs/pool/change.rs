@@ -39,6 +39,11 @@ pub(super) enum SettingsError {
          has ended{advice}"
     )]
     InUse { member: String, from: String, to: String, advice: String },
+    #[error(
+        "the export is partial, because the access rules hide {0} of the names that have settings; a whole one needs the \
+         right \"look\" for all names"
+    )]
+    Hidden(usize),
 }
 
 impl VerbError for SettingsError {
@@ -48,6 +53,7 @@ impl VerbError for SettingsError {
             // A daemon would refuse these as `limit`.
             Self::File { error: FileError::TooLarge(TooLarge::Names | TooLarge::Bytes), .. } => status::DENIED,
             Self::File { .. } | Self::Ambiguous { .. } | Self::InUse { .. } => status::REFUSED,
+            Self::Hidden(_) => status::DENIED,
             Self::TooOld(_) | Self::Unsupported(..) => status::PROTOCOL,
         })
     }

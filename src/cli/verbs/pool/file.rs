@@ -41,6 +41,10 @@ const BEGIN: &str = "# distrilock export: complete only with the line \"end of e
 /// The last line of an export. People may add names after it.
 const END: &str = "# end of export\n";
 
+/// The last line of an export that lacks names. It stands in place of [`END`], so that earlier
+/// releases refuse such a file too.
+const PARTIAL: &str = "# partial export: the access rules hide other names\n";
+
 /// What follows the first line. Exports of 0.4 begin with it.
 const HEADER: &str = "# The pools and hosts of a distrilock directory, for: distrilock pool apply FILE\n\
                       # Pauses are not kept here, and applying this file leaves them as they are.\n";
@@ -55,13 +59,27 @@ pub(super) enum FileError {
     Empty,
     #[error("this export was cut short; copy or export it again. If it is whole, end it with the line: {}", END.trim())]
     Cut,
+    #[error(
+        "this export lacks the names that the access rules hid, and they would lose their settings; export all names"
+    )]
+    Partial,
     #[error(transparent)]
     TooLarge(#[from] TooLarge),
     #[error(transparent)]
     Read(#[from] std::io::Error),
 }
 
+/// The export of all names.
 pub(super) fn write(names: &[NameSettings]) -> String {
+    without_last_line(names) + END
+}
+
+/// An export of only some names, which [`read`] refuses.
+pub(super) fn write_partial(names: &[NameSettings]) -> String {
+    without_last_line(names) + PARTIAL
+}
+
+fn without_last_line(names: &[NameSettings]) -> String {
     let mut text = format!("{BEGIN}{HEADER}");
     // Writing to memory cannot fail.
     for settings in names.iter().filter(|settings| settings.is_defined()) {
@@ -87,7 +105,7 @@ pub(super) fn write(names: &[NameSettings]) -> String {
             let _ = writeln!(text, "members.{} = {{{}{space}}}", key(name), labels.join(","));
         }
     }
-    text + "\n" + END
+    text + "\n"
 }
 
 fn key(name: &str) -> String {
@@ -108,6 +126,9 @@ fn quoted(text: &str) -> String {
 pub(super) fn read(text: &str) -> Result<Vec<NameSettings>, FileError> {
     if text.trim().is_empty() {
         return Err(FileError::Empty);
+    }
+    if text.lines().any(|line| line.trim() == PARTIAL.trim()) {
+        return Err(FileError::Partial);
     }
     if is_cut(text) {
         return Err(FileError::Cut);

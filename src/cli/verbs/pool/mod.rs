@@ -4,7 +4,7 @@
 //!   outcome. `table` is `pool ls`.
 //! - `file` and the `file_*` modules write and read the settings as TOML.
 //! - `target` is what `pause` and `resume` act on, and `in_use` finds out whether a job has it.
-//! - `members`, `unknown_name` and `advice` warn of probable mistakes.
+//! - `members`, `renamed`, `unknown_name` and `advice` warn of probable mistakes.
 
 mod advice;
 mod apply;
@@ -17,6 +17,7 @@ mod file_values;
 mod in_use;
 mod members;
 pub(super) mod pause;
+mod renamed;
 pub(super) mod resume;
 mod set;
 mod table;
@@ -80,16 +81,24 @@ pub(super) fn main(options: &PoolOptions, servers: &ServerOptions) -> Result<u8,
             print(&text)?;
             Ok(status::DONE)
         }),
-        PoolVerb::Export => ask(servers, async |client| {
-            let names = chosen_settings(client, &[]).await?;
-            print(&file::write(&names))?;
-            Ok(status::DONE)
-        }),
+        PoolVerb::Export => ask(servers, async |client| export(client).await),
         PoolVerb::Apply { dry_run, reply, file } => {
             let wanted = read(file).map_err(|error| SettingsError::File { path: file.display().to_string(), error })?;
             ask(servers, async |client| apply(client, &wanted, *dry_run, *reply).await)
         }
     }
+}
+
+/// Prints the settings. Applying a file removes what it lacks, so an export must not pass for
+/// complete if the access rules hide a name.
+async fn export(client: &Client) -> Result<u8, CommandError> {
+    let (names, hidden_count) = client.settings_with_hidden_count().await.map_err(failure(client))?;
+    if hidden_count > 0 {
+        print(&file::write_partial(&names))?;
+        return Err(SettingsError::Hidden(hidden_count).into());
+    }
+    print(&file::write(&names))?;
+    Ok(status::DONE)
 }
 
 /// The settings of the names that match. Warns of an exact name that has none.

@@ -86,6 +86,12 @@ pub(in crate::daemon::session) fn settings(
         query.after = interrupted_after;
         return Ok(Search::Unfinished(query));
     }
+    // A count of all names reveals none of them. A flag on the page that skips one would: a client
+    // could narrow that name down with `after`.
+    let ends_whole_listing = !page.more && query.name.is_none() && !query.paused;
+    if ends_whole_listing && caller.require(shared, Right::Look, None).is_err() {
+        page.defined_total = Some(table.after(None).filter(|settings| settings.is_defined()).count());
+    }
     Ok(Search::Found(page))
 }
 

@@ -183,6 +183,11 @@ pub struct SettingsPage {
     /// How many pieces the name has, if this is one of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parts: Option<u64>,
+    /// How many names are [defined](NameSettings::is_defined), including those that the session may
+    /// not see. Only the last page of a whole listing has it, and only for a session that may not
+    /// see all names. Daemons up to 0.8 never send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub defined_total: Option<usize>,
 }
 
 /// What `configure` asks for: changes that take effect together or not at all.
