@@ -29,6 +29,7 @@ use nix::sys::socket::{UnixAddr, getsockname, getsockopt, sockopt};
 use serde::{Deserialize, Serialize};
 
 use super::token::TokenHash;
+use crate::base::client_chain::ClientChain;
 use crate::base::clock::now_ms;
 use crate::base::sync::locked;
 use crate::base::timeout_scale::stretched_ms;
@@ -56,6 +57,10 @@ pub(crate) struct Identity {
     /// daemon do not hand it over.
     #[serde(default)]
     pub token_hash: Option<TokenHash>,
+    /// The certificates that it has shown, even if they have no name. Daemons up to 0.8 do not hand
+    /// them over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chain: Option<Arc<ClientChain>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,14 +111,27 @@ impl Default for Identity {
 
 impl Identity {
     fn of(origin: Origin) -> Self {
-        Self { origin, is_encrypted: false, certificate: None, is_host: false, token: None, token_hash: None }
+        Self {
+            origin,
+            is_encrypted: false,
+            certificate: None,
+            is_host: false,
+            token: None,
+            token_hash: None,
+            chain: None,
+        }
     }
 
     /// The client at the other end of a TLS connection, by the name in its certificate if it has
     /// shown one. `is_host` says whether it is the name of a host.
     #[must_use]
-    pub(crate) fn of_tls_peer(is_local: bool, certificate: Option<Box<str>>, is_host: bool) -> Arc<Self> {
-        Arc::new(Self { is_encrypted: true, certificate, is_host, ..Self::clone(&Self::of_address(is_local)) })
+    pub(crate) fn of_tls_peer(
+        is_local: bool,
+        certificate: Option<Box<str>>,
+        is_host: bool,
+        chain: Option<Arc<ClientChain>>,
+    ) -> Arc<Self> {
+        Arc::new(Self { is_encrypted: true, certificate, is_host, chain, ..Self::clone(&Self::of_address(is_local)) })
     }
 
     #[must_use]
@@ -145,6 +163,12 @@ impl Identity {
             Origin::Unix(_) | Origin::Loopback => Arc::new(Self { origin: Origin::Proxy, ..Self::clone(self) }),
             Origin::Proxy | Origin::Network => Arc::clone(self),
         }
+    }
+
+    /// Whether its certificate has been revoked since it connected.
+    #[must_use]
+    pub(crate) fn has_revoked_certificate(&self) -> bool {
+        self.chain.as_ref().is_some_and(|chain| chain.is_revoked())
     }
 
     /// Whether more than an address is known.

@@ -3,7 +3,8 @@
 //! An [`Identity`] comes from the kernel, from a certificate or from a token, never from what a
 //! session says of itself. [`Rules`] are the file that an administrator writes, and [`Access`] is
 //! what the daemon has of it. Without a file, everybody who can connect may lock, and trusted users
-//! of the Unix socket may administer (`check_without_rules`).
+//! of the Unix socket may administer (`check_without_rules`). A client whose certificate has been
+//! revoked has no rights, with or without a file.
 //!
 //! | file | job |
 //! |---|---|
@@ -34,7 +35,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -58,6 +59,11 @@ use distrilock_protocol::v1::Token;
 use distrilock_protocol::want::Want;
 
 pub(crate) const DEFAULT_FILE: &str = "/etc/distrilock/access.toml";
+
+/// The rules for a client whose certificate has been revoked. It is not treated as a stranger,
+/// since the daemon may rely on TLS to keep strangers out, and it could not connect again.
+static NO_RIGHTS: LazyLock<Arc<Rules>> =
+    LazyLock::new(|| Arc::new(Rules::parse("").expect("an empty file has valid rules")));
 
 /// Why the access rules cannot be used. Each message names the file, and what to do.
 #[derive(Debug, thiserror::Error)]
@@ -92,8 +98,8 @@ pub(crate) struct Access {
     /// Whether an option names the file: then it has to be there.
     is_named: bool,
     rules: Mutex<Option<Arc<Rules>>>,
-    /// Increases whenever the rules are reloaded. It is never 0, which a session uses for rights
-    /// that it has not looked up yet.
+    /// Increases whenever the rules or the revocation lists are reloaded. It is never 0, which a
+    /// session uses for rights that it has not looked up yet.
     generation: AtomicU32,
     /// What the sessions of an identity have together, by [`Identity::quota_key`] and their limits.
     quotas: Mutex<HashMap<(String, Limits), Arc<Quota>>>,
@@ -156,6 +162,11 @@ impl Access {
         old
     }
 
+    /// Makes all sessions look up their rights again, after certificates may have been revoked.
+    pub(crate) fn revocations_changed(&self) {
+        self.generation.fetch_add(1, Ordering::SeqCst);
+    }
+
     #[must_use]
     pub(crate) fn has_rules(&self) -> bool {
         locked(&self.rules).is_some()
@@ -197,23 +208,19 @@ impl Access {
     /// has read the number first: it rises only after the rules have been replaced.
     #[must_use]
     pub(crate) fn generation(&self) -> u32 {
-        self.generation.load(Ordering::Relaxed)
+        self.generation.load(Ordering::Acquire)
     }
 
     fn rules(&self) -> Option<Arc<Rules>> {
         locked(&self.rules).clone()
     }
 
-    /// What the rules allow somebody; `None` if there are no rules. `picked` is the caller's cached
+    /// What somebody is allowed; `None` if no rules restrict it. `picked` is the caller's cached
     /// [`Allowed::picked`] for this identity, and is reused unless the rules have been reloaded.
     #[must_use]
     pub(crate) fn allowed(&self, who: &Identity, picked: Option<&Arc<Picked>>) -> Option<Allowed> {
-        let rules = self.rules()?;
-        let picked = match picked {
-            Some(picked) if rules.has(picked) => Arc::clone(picked),
-            _ => rules.picked(who),
-        };
-        Some(Allowed { rules, picked })
+        let rules = if who.has_revoked_certificate() { Arc::clone(&NO_RIGHTS) } else { self.rules()? };
+        Some(Allowed::new(rules, who, picked))
     }
 
     /// The name by which `--replace` and the op `job` recognize the same client at any daemon. A
@@ -247,7 +254,8 @@ impl Access {
 
     #[must_use]
     pub(crate) fn hold_max(&self, who: &Identity) -> Option<Duration> {
-        self.allowed(who, None)?.picked().limits()?.hold_max
+        // The limits of the file stay in force for a holder whose certificate has been revoked.
+        self.rules()?.picked(who).limits()?.hold_max
     }
 
     #[must_use]
@@ -282,6 +290,12 @@ impl Access {
             (Right::Reserve, Some(lock)) => format!("reserve members of {lock}"),
             (Right::Configure | Right::Reserve, None) => "pause all locks or change their settings".into(),
         };
+        if who.has_revoked_certificate() {
+            let who = who.in_refusal();
+            return format!(
+                "{who} may not {what}: its certificate has been revoked; ask the administrator of the daemon"
+            );
+        }
         let who = who.in_refusal();
         let contact = allowed.rules.contact().unwrap_or("the administrator of the daemon");
         if let Some(most) = allowed.lower_priority(demand) {
@@ -362,7 +376,8 @@ impl Access {
         peer: &str,
         was_counted: bool,
     ) -> Result<Option<Box<Share>>, String> {
-        let Some(Allowed { rules, picked }) = self.allowed(who, picked) else { return Ok(None) };
+        let Some(rules) = self.rules() else { return Ok(None) };
+        let Allowed { rules, picked } = Allowed::new(rules, who, picked);
         let Some(limits) = picked.limits() else { return Ok(None) };
         let who = rules.known(who);
         let key = who.quota_key(peer);
@@ -398,6 +413,14 @@ impl Access {
 }
 
 impl Allowed {
+    fn new(rules: Arc<Rules>, who: &Identity, picked: Option<&Arc<Picked>>) -> Self {
+        let picked = match picked {
+            Some(picked) if rules.has(picked) => Arc::clone(picked),
+            _ => rules.picked(who),
+        };
+        Self { rules, picked }
+    }
+
     /// The identity's own rules, which a caller can keep and pass to [`Access::allowed`].
     #[must_use]
     pub(crate) fn picked(&self) -> &Arc<Picked> {
@@ -607,7 +630,7 @@ mod tests {
         for (who, tokens_in_clear, may) in [
             (Identity::of_address(false), false, false),
             (Identity::of_address(false), true, true),
-            (Identity::of_tls_peer(false, None, false), false, true),
+            (Identity::of_tls_peer(false, None, false, None), false, true),
             (Identity::of_address(true), false, true),
         ] {
             let access = Access { tokens_in_clear, ..Access::without_rules() };

@@ -8,11 +8,13 @@
 //! | parsing what people write | [`human_values`], [`date_time`], [`origin`], [`near_miss`] |
 //! | matching and checking text | [`wildcard`], [`name_pattern`], [`checksum`] |
 //! | this host, and its resources | [`host`], [`links`], [`shortage`] |
+//! | what TLS and access control both know of a client | [`client_chain`] |
 //! | switches for tests | [`omit`], [`timeout_scale`] |
 
 pub(crate) mod budget;
 pub(crate) mod cached;
 pub(crate) mod checksum;
+pub(crate) mod client_chain;
 pub(crate) mod clock;
 pub(crate) mod date_time;
 pub(crate) mod duty_cycle;

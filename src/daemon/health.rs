@@ -54,6 +54,7 @@ impl Diagnosis {
             Problem::SettingsCopy => when(shared.settings_store.has_bad_copy()),
             Problem::Certificate => shared.tls.get().and_then(|tls| tls.invalidity()),
             Problem::CertificateExpiry => renewal.as_ref().map(|notice| notice.details.clone()),
+            Problem::RevocationsLost => shared.tls.get().and_then(|tls| tls.lost_lists()),
             Problem::MissingToken => shared.access.missing_tokens(),
             Problem::Fences => lock_dir.fence_fault().map(|fault| format!("{fault}: {}", fault.remedy())),
             Problem::FencesFell => lock_dir.fences_fell_from().map(|fence| format!("they had reached {fence} or more")),

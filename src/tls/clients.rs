@@ -20,10 +20,10 @@ use rustls::{
 
 use super::error::TlsError;
 use super::file::contents;
-use super::name::is_self_issued;
+use super::name::{is_self_issued, public_key_of};
 use super::paths::{ClientAuthorities, TlsPaths};
 use super::pem::{is_of_authority, unsupported_key};
-use super::revocation::{CrlInfo, authority_of, has_signature_of, revoked_by, serial_of};
+use super::revocation::{CrlInfo, authority_of, has_signature_of, has_version_1, revoked_by, serial_of};
 use crate::settings::ClientCertificates;
 
 /// The most sets of revocation lists, and so the most times that one client is checked. One is
@@ -39,11 +39,36 @@ pub(crate) enum Occasion {
     Reminder,
 }
 
+/// An authority of clients, for finding out whether it has lost its revocation list.
+#[derive(Clone, Debug)]
+pub(crate) struct AuthorityInUse {
+    pub(crate) name: String,
+    pub(crate) public_key: Vec<u8>,
+    /// Whether one of the lists was signed with this key.
+    pub(crate) has_list: bool,
+}
+
+impl AuthorityInUse {
+    fn new(
+        certificate: &CertificateDer<'_>,
+        lists: &[CertificateRevocationListDer<'_>],
+        provider: &CryptoProvider,
+    ) -> Option<Self> {
+        let (subject, name) = authority_of(certificate)?;
+        let has_list = lists.iter().any(|list| {
+            CrlInfo::of(list).is_some_and(|info| info.issuer == subject)
+                && has_signature_of(list, certificate, provider)
+        });
+        Some(Self { name, public_key: public_key_of(certificate)?.to_vec(), has_list })
+    }
+}
+
 /// How clients are checked, and what an administrator has to know about it.
 #[derive(Clone, Debug)]
 pub(crate) struct Clients {
     pub(crate) verifier: Arc<dyn ClientCertVerifier>,
     pub(crate) authorities: Vec<CertificateDer<'static>>,
+    pub(crate) in_use: Vec<AuthorityInUse>,
     /// The newest revocation list of each authority.
     lists: Vec<CrlInfo>,
     /// Authorities without one, although others have one.
@@ -61,13 +86,14 @@ impl Clients {
             return Ok(Self {
                 verifier,
                 authorities: Vec::new(),
+                in_use: Vec::new(),
                 lists: Vec::new(),
                 without_list: Vec::new(),
                 unsupported: Vec::new(),
             });
         };
         let found = contents(path, "certificate", |contents| !contents.certificates.is_empty())?;
-        let mut lists = found.revocation_lists;
+        let mut lists = found.revocation_lists.clone();
         if let Some(path) = &paths.revoked {
             let revoked = contents(path, "revocation list", |contents| !contents.revocation_lists.is_empty())?;
             if revoked.certificates.iter().any(|certificate| !found.certificates.contains(certificate)) {
@@ -76,7 +102,17 @@ impl Clients {
             lists.extend(revoked.revocation_lists);
         }
         let clients = Self::of(&found.certificates, lists, *demand, provider);
-        clients.map_err(|why| TlsError::Authorities { path: path.clone(), why })
+        clients.map_err(|why| {
+            // webpki does not say what it has refused, so the parts are tried one after the other.
+            let fault_with = |lists| Self::of(&found.certificates, lists, *demand, provider).err();
+            if let Some(why) = fault_with(Vec::new()) {
+                return TlsError::Authorities { path: path.clone(), why };
+            }
+            if let Some(why) = fault_with(found.revocation_lists) {
+                return TlsError::Lists { path: path.clone(), why };
+            }
+            TlsError::Lists { path: paths.revoked.as_ref().unwrap_or(path).clone(), why }
+        })
     }
 
     /// Builds one webpki verifier for each set of `lists`, all trusting the same `certificates`.
@@ -93,6 +129,8 @@ impl Clients {
         let authorities = Arc::new(authorities);
         let mut self_revoked = certificates.to_vec();
         self_revoked.retain(|certificate| is_on_own_list(certificate, &lists, provider));
+        let in_use =
+            certificates.iter().filter_map(|authority| AuthorityInUse::new(authority, &lists, provider)).collect();
         let (sets, newest_lists) = sets(lists)?;
         let verifier = |lists: Lists| {
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&authorities), Arc::clone(provider));
@@ -109,7 +147,14 @@ impl Clients {
         let without_list = authorities_without_list(certificates, &newest_lists);
         let unsupported = certificates.iter().filter_map(remark_if_unsupported).collect();
         let verifier = Arc::new(Verifier { first, more, trusted: certificates.to_vec(), self_revoked });
-        Ok(Self { verifier, authorities: certificates.to_vec(), lists: newest_lists, without_list, unsupported })
+        Ok(Self {
+            verifier,
+            authorities: certificates.to_vec(),
+            in_use,
+            lists: newest_lists,
+            without_list,
+            unsupported,
+        })
     }
 
     /// Warnings about revocation lists and authorities, as whole sentences.
@@ -220,6 +265,13 @@ fn group_by_authority(lists: Lists) -> Result<Vec<Vec<ParsedList>>, String> {
     let mut groups: Vec<Vec<ParsedList>> = Vec::new();
     for der in lists {
         let info = CrlInfo::of(&der).ok_or("a revocation list in it is damaged")?;
+        if has_version_1(&der) {
+            return Err(format!(
+                "the list of the authority {} has version 1, and only version 2 is supported; make it again with a \
+                 number, which openssl takes from the file that its setting crlnumber names",
+                info.name
+            ));
+        }
         match groups.iter_mut().find(|group| group[0].info.issuer == info.issuer) {
             Some(group) if group.iter().any(|known| known.der == der) => {}
             Some(group) => group.push(ParsedList { info, der }),

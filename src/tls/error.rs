@@ -36,6 +36,8 @@ pub enum TlsError {
     Unfit { certificate: PathBuf, key: PathBuf, why: String },
     #[error("{} has no authority that can be used: {why}", path.display())]
     Authorities { path: PathBuf, why: String },
+    #[error("the revocation lists in {} cannot be used: {why}", path.display())]
+    Lists { path: PathBuf, why: String },
     #[error(
         "{} has an authority among the revocation lists, where it does not count: put it into the file of \
          --tls-client-ca", path.display()

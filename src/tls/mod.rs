@@ -31,7 +31,7 @@ use crate::settings::{ClientCertificates, Settings};
 pub(crate) use admission::Admission;
 pub(crate) use certificate::Validity;
 use clients::Clients;
-pub(crate) use clients::Occasion;
+pub(crate) use clients::{AuthorityInUse, Occasion};
 pub(crate) use error::TlsError;
 use expiry::directory_of_authority;
 pub(crate) use expiry::{Expiry, RenewalNotice, Role, is_announced, is_forgotten};

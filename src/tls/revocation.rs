@@ -42,6 +42,11 @@ impl CrlInfo {
     }
 }
 
+/// A list without a version field has version 1 (RFC 5280, section 5.1.2.1), which webpki refuses.
+pub(super) fn has_version_1(list: &CertificateRevocationListDer<'_>) -> bool {
+    signed_part(list).and_then(|fields| fields.elements().next()).is_some_and(|first| first.tag != INTEGER)
+}
+
 /// Returns an authority's subject in DER, which its revocation lists have as their issuer, and its
 /// name for people.
 pub(super) fn authority_of(certificate: &CertificateDer<'_>) -> Option<(Vec<u8>, String)> {

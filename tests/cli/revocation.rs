@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use data_encoding::BASE64;
-use distrilock_testing::{DISTRILOCK, ended};
+use distrilock_testing::{DISTRILOCK, ended, lacks_namespace, not_run};
 
 const WARNING: &str = "has a revocation list that cannot be read";
 
@@ -236,4 +236,82 @@ fn a_damaged_certificate_is_left_out_with_a_warning() {
         }
         assert_ne!(read("a/y.pem"), intact);
     }
+}
+
+/// The directory above the authority's has the access rules, as `/etc/distrilock` does.
+#[test]
+fn the_directory_above_the_authority_is_no_success() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    for name in ["both", "only_token"] {
+        assert_eq!(distrilock(directory, &format!("token {name} --daemon 127.0.0.1 --tls-dir etc/tls")).0, 0);
+    }
+    cert(directory, "client etc/tls both");
+    cert(directory, "client etc/tls only_certificate");
+    fs::rename(directory.join("etc/tls/access.toml"), directory.join("etc/access.toml")).unwrap();
+    for (verb, name) in [("revoke", "both"), ("retire", "both"), ("retire", "only_certificate")] {
+        let (status, said) = distrilock(directory, &format!("cert {verb} etc {name}"));
+        let has_advice = said.contains(&format!("cert {verb} ")) && said.contains(&format!("etc/tls {name}"));
+        assert!(status == 71 && has_advice, "{verb} {name}: {said}");
+    }
+    for words in ["retire etc only_token", "retire etc/tls both", "retire etc both"] {
+        cert(directory, words);
+    }
+}
+
+/// Runs a script that has its own `/etc` and `/run`, with the packaged service's files for the
+/// token `ci` and the certificate `web`. `systemctl` shows a unit, and the number in `./pid`.
+fn with_service(unshare: &str, script: &str) {
+    const PREPARE: &str = r#"
+        mkdir -p bin etc/default run/systemd/system; cp /etc/passwd /etc/group etc; echo 0 >pid
+        echo 'case $1 in show) cat pid ;; *) echo "[Service]" ;; esac' | sed '1i#!/bin/sh' >bin/systemctl
+        chmod -R a+rX .; chmod +x bin/systemctl; PATH=$PWD/bin:$PATH
+        mount --bind etc /etc; mount --bind run /run
+        distrilock() { "$DISTRILOCK" "$@"; }
+        fails() { local status=0; distrilock "${@:2}" 2>said || status=$?; cat said >&2; [ $status = 71 ] && grep -q "$1" said; }
+        distrilock token ci --daemon 127.0.0.1; distrilock cert client /etc/distrilock/tls web
+    "#;
+    if let Some(why) = lacks_namespace(unshare) {
+        return not_run(&why);
+    }
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut command = Command::new("sh");
+    command.args(["-c", &format!("exec {unshare} bash -exc \"$0\""), &format!("{PREPARE}{script}")]);
+    command.env("DISTRILOCK", DISTRILOCK).current_dir(&directory);
+    let run = ended(command);
+    assert_eq!(run.code(), 0, "{}", run.err);
+}
+
+/// The service reads a copy of the rules, which keeps the token.
+#[test]
+fn a_token_that_the_service_keeps_is_not_reported_as_revoked() {
+    let script = r#"
+        cp -p /etc/distrilock/access.toml /etc/rules.toml
+        echo 'DISTRILOCKD_OPTIONS="--access /etc/rules.toml"' >/etc/default/distrilock
+        fails 'still admits a token' token revoke ci
+        distrilock token revoke ci --access /etc/rules.toml
+        distrilock token revoke ci
+    "#;
+    with_service("unshare --map-root-user --mount", script);
+}
+
+/// The service runs as a user who can read the files only through a supplementary group.
+#[test]
+fn a_revocation_that_the_service_cannot_read_fails() {
+    if !nix::unistd::Uid::effective().is_root() {
+        return not_run("only root can act as another user");
+    }
+    let script = r#"
+        setpriv --reuid 4001 --regid 4001 --groups 4002 sleep 600 >/dev/null 2>&1 &
+        echo $! >pid; trap 'kill $(cat pid)' EXIT
+        until grep -q '^Name:.sleep' /proc/$!/status; do sleep 0.01; done
+        tls=/etc/distrilock/tls; rules=/etc/distrilock/access.toml
+        distrilock cert revoke $tls web
+        chown 0:0 $rules $tls/crl.pem; chmod 640 $rules $tls/crl.pem
+        revocations=("token revoke ci" "token revoke ci --access $rules" "cert retire $tls "{ci,web} "cert revoke $tls web")
+        for words in "${revocations[@]}"; do fails 'uid 4001) cannot read' $words; done
+        chgrp 4002 $rules $tls/crl.pem
+        for words in "${revocations[@]}"; do distrilock $words; done
+    "#;
+    with_service("unshare --mount", script);
 }

@@ -252,6 +252,51 @@ fn a_failed_reload_is_shown() {
     watched.becomes_healthy();
 }
 
+/// The revocation list is deleted, and a daemon starts without it. Restoring it ends the problem,
+/// and so does deleting the note that the problem names.
+#[test]
+fn a_lost_revocation_list_is_shown() {
+    let folder = TempDir::new().expect("a directory");
+    let locks = TempDir::new().expect("a directory");
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let cert = |arguments: &[&str]| assert_eq!(ended(command("", &[&["cert"], arguments].concat())).code(), 0);
+    let start = || {
+        let setup = Daemon::setup().directory(locks.path()).tls("127.0.0.1:0").flag("--tls-client-ca", &path("ca.pem"));
+        Watched::start(setup.flag("--tls-cert", &path("cert.pem")).flag("--tls-key", &path("key.pem")))
+    };
+    let note = || {
+        let files = fs::read_dir(locks.path().join(".distrilock")).ok()?;
+        files.flatten().find(|file| file.file_name().to_string_lossy().starts_with("crl-")).map(|file| file.path())
+    };
+    cert(&["ca", &path("")]);
+    cert(&["host", &path(""), "localhost"]);
+    cert(&["client", &path(""), "host3"]);
+    let first = start();
+    assert_eq!(first.problem("revocations_lost"), None);
+    cert(&["retire", &path(""), "host3"]);
+    first.daemon.signal(Signal::SIGHUP);
+    eventually("the list is noted", || note().is_some());
+    drop(first);
+
+    fs::rename(path("crl.pem"), path("saved")).expect("it is ours");
+    cert(&["renew", &path("")]);
+    let second = start();
+    second.shows("revocations_lost", "degraded", 200, "revoked clients are admitted");
+    let third = start();
+    let note = note().expect("it stays");
+    assert!(
+        third.problem("revocations_lost").expect("it is shared").to_string().contains(note.to_str().expect("a path"))
+    );
+    fs::remove_file(&note).expect("it is ours");
+    third.daemon.signal(Signal::SIGHUP);
+    third.becomes_healthy();
+
+    fs::write(&note, "").expect("it is ours");
+    fs::rename(path("saved"), path("crl.pem")).expect("it is ours");
+    second.daemon.signal(Signal::SIGHUP);
+    second.becomes_healthy();
+}
+
 /// One daemon starts with an expired certificate, and one cannot serve systemd's socket for TLS.
 #[test]
 fn unusable_certificates_are_shown() {

@@ -235,6 +235,116 @@ fn certificates_are_revoked() {
     connect("three").unwrap();
 }
 
+/// An authority with the clients `good` and `bad`.
+struct Hosts(tempfile::TempDir);
+
+impl Hosts {
+    fn new() -> Self {
+        let hosts = Self(tempfile::tempdir().expect("a directory"));
+        for words in ["ca .", "host . localhost", "client . good", "client . bad"] {
+            hosts.shell(&format!("distrilock cert {words}"));
+        }
+        hosts
+    }
+
+    fn shell(&self, line: &str) {
+        shell(line, self.0.path());
+    }
+
+    fn issued(&self, certificate: &str, key: &str) -> Issued {
+        Issued { certificate: self.0.path().join(certificate), key: self.0.path().join(key) }
+    }
+
+    fn daemon(&self) -> Setup {
+        daemon(&self.issued("cert.pem", "key.pem")).flag("--tls-client-ca", text(&self.0.path().join("ca.pem")))
+    }
+
+    fn config(&self, name: &str) -> ClientConfig {
+        let own = self.issued(&format!("{name}.pem"), &format!("{name}.key"));
+        client(&self.0.path().join("ca.pem"), Some(&own), &[&TLS13])
+    }
+
+    fn connect(&self, daemon: &Daemon, name: &str) -> Secure {
+        let mut client = Secure::connect(&tls_of(daemon), &self.config(name)).expect("it is admitted");
+        client.ping();
+        client
+    }
+}
+
+#[track_caller]
+fn assert_denied_as_revoked(reply: &Value) {
+    assert!(reply["error"] == "denied" && reply.to_string().contains("certificate has been revoked"), "{reply}");
+}
+
+/// A host is retired while it holds, waits, idles, watches and has a WebSocket. It gets no further
+/// lock on any of these connections, even if the rules let anyone lock.
+#[test]
+fn a_revoked_certificate_gets_no_further_lock() {
+    for has_rules in [false, true] {
+        let hosts = Hosts::new();
+        let mut setup = hosts.daemon();
+        if has_rules {
+            hosts.shell(r#"umask 077; echo 'rule = [{who = ["anyone"], may = ["lock"]}]' >rules"#);
+            setup = setup.flag("--access", text(&hosts.0.path().join("rules")));
+        }
+        let daemon = setup.start();
+        let mut good = hosts.connect(&daemon, "good");
+        let [mut holder, mut waiter, mut idle, mut watcher] = ["bad"; 4].map(|name| hosts.connect(&daemon, name));
+        assert!(good.gets("leader") && holder.gets("held"));
+        waiter.stream.write_all(b"{\"id\":\"w\",\"op\":\"acquire\",\"lock\":\"leader\",\"wait_ms\":null}\n").unwrap();
+        waiter.ping();
+        assert_eq!(watcher.request(json!({"op": "watch"})).unwrap()["ok"], true);
+        let address = daemon.addresses("wss").swap_remove(0);
+        let stream = connect(&address, "localhost", &hosts.config("bad")).unwrap();
+        let request = format!("wss://{address}/distrilock").into_client_request().unwrap();
+        let (mut socket, _) = tungstenite::client(request, stream).unwrap();
+
+        hosts.shell("distrilock cert retire . bad");
+        reload(&daemon);
+        assert_denied_as_revoked(&idle.request(json!({"op": "acquire", "lock": "free"})).unwrap());
+        socket.send(Message::text(r#"{"id":1,"op":"acquire","lock":"free"}"#)).unwrap();
+        assert_denied_as_revoked(&serde_json::from_str(socket.read().unwrap().to_text().unwrap()).unwrap());
+        assert_eq!(good.request(json!({"op": "release", "lock": "leader"})).unwrap()["ok"], true);
+        assert_denied_as_revoked(&waiter.receive().unwrap());
+        eventually("the waiter has left the lock free", || good.gets("leader"));
+        assert!(good.gets("new"));
+        while !watcher.receive().unwrap()["incomplete"].to_string().contains("certificate has been revoked") {}
+
+        // The holder is still working, so its lock stays until it lets go.
+        assert!(!good.gets("held"));
+        assert_eq!(holder.request(json!({"op": "release", "lock": "held"})).unwrap()["ok"], true);
+        assert_denied_as_revoked(&holder.request(json!({"op": "acquire", "lock": "held"})).unwrap());
+    }
+}
+
+/// With `--revoke`, a holder whose certificate is revoked is told to stop, as one with a token is.
+#[test]
+fn a_revoked_holder_is_stopped_on_request() {
+    let hosts = Hosts::new();
+    hosts.shell(r#"umask 077; echo 'rule = [{who = ["cert:*"], may = ["lock"]}]' >rules"#);
+    let setup = hosts.daemon().flag("--access", text(&hosts.0.path().join("rules")));
+    let daemon = setup.script("set -- --revoke \"$@\"").start();
+    let mut holder = hosts.connect(&daemon, "bad");
+    assert!(holder.gets("held"));
+    hosts.shell("distrilock cert revoke . bad");
+    reload(&daemon);
+    assert_eq!(holder.receive().unwrap()["event"], "revoke");
+}
+
+/// The authority of a connected client is taken out of `ca.pem`, and then put back.
+#[test]
+fn a_connection_follows_its_authority() {
+    let hosts = Hosts::new();
+    let daemon = hosts.daemon().start();
+    let mut client = hosts.connect(&daemon, "good");
+    hosts.shell("distrilock cert ca other && mv ca.pem saved && cp other/ca.pem .");
+    reload(&daemon);
+    assert_denied_as_revoked(&client.request(json!({"op": "acquire", "lock": "job"})).unwrap());
+    hosts.shell("mv saved ca.pem");
+    reload(&daemon);
+    assert!(client.gets("job"));
+}
+
 /// A deleted revocation list stays in force while its authority does. It does not keep a reload
 /// from replacing that authority, whose key may have leaked.
 #[test]

@@ -5,13 +5,18 @@
 //! - For each connection, it calls [`Tls::for_streams`] or [`Tls::for_websockets`], which returns
 //!   the current configuration.
 //! - After a handshake, it calls [`Tls::note_client`], which remembers the client's certificate
-//!   (`seen_clients`).
+//!   (`seen_clients`), and [`Tls::track`], so that a later revocation reaches the connection
+//!   (`connected`). [`Tls::track_inherited`] does that for a connection of the previous process.
 //! - When it is told to reload, it calls [`Tls::reload`], which reads the files again, and keeps
 //!   the old ones if the new ones cannot be used, or clients would refuse them.
-//! - For its health, it calls [`Tls::renewal_notice`], which says which certificates expire soon.
+//! - For its health, it calls [`Tls::renewal_notice`], which says which certificates expire soon,
+//!   and [`Tls::lost_lists`] (`list_notes`).
 
+mod connected;
+mod list_notes;
 mod seen_clients;
 
+use std::io;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
@@ -19,15 +24,18 @@ use std::time::{Duration, Instant};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 
+use crate::base::client_chain::ClientChain;
 use crate::base::host::host_name;
 use crate::base::spawn;
 use crate::base::sync::locked;
+use crate::base::wall_clock::unix_ms;
 use crate::daemon::storage::daemon_dir::DaemonDir;
 use crate::settings::Settings;
 use crate::systemd::ids;
 use crate::tls::{
     Expiry, Loaded, Occasion, OwnCertificate, RenewalNotice, Role, TlsError, Validity, is_announced, is_forgotten,
 };
+use connected::{Connected, Verdict};
 use seen_clients::SeenClients;
 
 /// How often a daemon reads which certificates the other daemons of its directory have seen.
@@ -38,7 +46,11 @@ const SYNC_EVERY: Duration = Duration::from_secs(600);
 pub(crate) struct Tls {
     loaded: Mutex<Loaded>,
     seen: SeenClients,
-    /// The thread that writes `seen` to the lock directory.
+    connected: Connected,
+    /// Held while connected clients are judged, so that a verdict of older lists cannot come last.
+    judging: Mutex<()>,
+    lost_lists: Mutex<Option<String>>,
+    /// The thread that writes `seen` and the notes of lists to the lock directory.
     recorder: OnceLock<Thread>,
 }
 
@@ -50,12 +62,20 @@ impl Tls {
     /// If it is not there or cannot be used.
     pub(crate) fn load(settings: &Settings) -> Result<Self, TlsError> {
         let loaded = Mutex::new(Loaded::of(settings)?);
-        Ok(Self { loaded, seen: SeenClients::default(), recorder: OnceLock::new() })
+        Ok(Self {
+            loaded,
+            seen: SeenClients::default(),
+            connected: Connected::default(),
+            judging: Mutex::default(),
+            lost_lists: Mutex::default(),
+            recorder: OnceLock::new(),
+        })
     }
 
-    /// Reloads all files for future connections, including authorities of clients that were added
-    /// since the start. If the daemon's new certificate cannot be used, the old one stays, and only
-    /// new revocation lists take effect. After any other error, everything stays as it was.
+    /// Reloads all files, including authorities of clients that were added since the start, and
+    /// marks the connected clients that they revoke. If the daemon's new certificate cannot be
+    /// used, the old one stays, and only new revocation lists take effect. After any other error,
+    /// everything stays as it was.
     ///
     /// # Errors
     /// If a file cannot be used, or clients would refuse the new certificate but not the old one.
@@ -89,8 +109,84 @@ impl Tls {
     fn install(&self, loaded: Loaded) {
         let verifier = Arc::clone(&loaded.clients.verifier);
         *locked(&self.loaded) = loaded;
+        for chain in self.connected.all() {
+            self.judge(&chain);
+        }
         self.seen.check_again(&*verifier);
         self.wake_recorder();
+    }
+
+    fn judge(&self, chain: &ClientChain) {
+        let _judging = locked(&self.judging);
+        self.verdict_on(chain).apply_to(chain);
+    }
+
+    fn verdict_on(&self, chain: &ClientChain) -> Verdict {
+        let verifier = Arc::clone(&locked(&self.loaded).clients.verifier);
+        Verdict::new(chain, &*verifier)
+    }
+
+    /// Tracks the `certificates` that a handshake with `config` has just accepted, for as long as
+    /// the result lives. Returns `None` if the client has shown none.
+    pub(crate) fn track(
+        &self,
+        certificates: &[CertificateDer<'_>],
+        config: &Arc<ServerConfig>,
+    ) -> Option<Arc<ClientChain>> {
+        if certificates.is_empty() {
+            return None;
+        }
+        let chain = self.connected.share(&Arc::new(ClientChain::new(certificates, unix_ms())));
+        // From here on, a reload finds the chain. One that came during the handshake has missed it.
+        let is_current = Arc::ptr_eq(config, &self.for_streams()) || Arc::ptr_eq(config, &self.for_websockets());
+        if !is_current || chain.is_revoked() {
+            self.judge(&chain);
+        }
+        Some(chain)
+    }
+
+    /// Tracks the chain that the previous process has `handed` over, and judges it by our lists.
+    /// Daemons up to 0.8 hand over only the certificate's `name`, so the chain with which that name
+    /// has last connected stands in for the session's own.
+    pub(crate) fn track_inherited(
+        &self,
+        handed: Option<Arc<ClientChain>>,
+        name: Option<&str>,
+    ) -> Option<Arc<ClientChain>> {
+        let own = match handed {
+            Some(chain) => chain,
+            None => {
+                let last = self.seen.last_chain(name?)?;
+                // Another daemon of the directory may have seen a namesake of another authority.
+                if !matches!(self.verdict_on(&last), Verdict::Admitted | Verdict::Listed) {
+                    return None;
+                }
+                Arc::new(last)
+            }
+        };
+        let chain = self.connected.share(&own);
+        // A chain that another session has brought was judged then.
+        if Arc::ptr_eq(&chain, &own) {
+            self.judge(&chain);
+        }
+        Some(chain)
+    }
+
+    /// Which authorities have had a revocation list, and have none now.
+    pub(crate) fn lost_lists(&self) -> Option<String> {
+        locked(&self.lost_lists).clone()
+    }
+
+    fn sync_list_notes(&self, dir: &DaemonDir) -> io::Result<()> {
+        let authorities = locked(&self.loaded).clients.in_use.clone();
+        let lost = list_notes::lost_lists(dir, &authorities)?;
+        let before = std::mem::replace(&mut *locked(&self.lost_lists), lost.clone());
+        if lost != before
+            && let Some(lost) = lost
+        {
+            tracing::error!("a revocation list is gone, so revoked clients are admitted: {lost}");
+        }
+        list_notes::write(dir, &authorities)
     }
 
     /// Reads which certificates clients have connected with, and keeps that file up to date from
@@ -118,11 +214,12 @@ impl Tls {
         }
     }
 
-    /// Merges `seen` with its file in the lock directory. Returns true if that fails, and logs the
-    /// failure unless the previous attempt `has_failed` too.
+    /// Merges `seen` and the notes of lists with their files in the lock directory. Returns true if
+    /// that fails, and logs the failure unless the previous attempt `has_failed` too.
     fn sync_clients(&self, dir: &DaemonDir, has_failed: bool) -> bool {
         let verifier = Arc::clone(&locked(&self.loaded).clients.verifier);
-        let Err(error) = self.seen.sync(dir, &*verifier) else { return false };
+        let notes = self.sync_list_notes(dir);
+        let Err(error) = self.seen.sync(dir, &*verifier).and(notes) else { return false };
         if !has_failed {
             tracing::warn!("cannot keep the certificates of clients in {}: {error}", dir.path.display());
         }
@@ -240,3 +337,6 @@ impl Tls {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -18,6 +18,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use serde::{Deserialize, Serialize};
 
+use crate::base::client_chain::ClientChain;
 use crate::base::sync::locked;
 use crate::base::wall_clock::unix_ms;
 use crate::daemon::storage::daemon_dir::{CERTIFICATES, DaemonDir, framed_text, if_exists};
@@ -120,6 +121,11 @@ impl SeenClients {
         table.insert(name.into(), sighting);
         trim(&mut table);
         table.contains_key(name)
+    }
+
+    /// The chain with which a client of this name has last connected.
+    pub(super) fn last_chain(&self, name: &str) -> Option<ClientChain> {
+        locked(&self.0).get(name).map(|sighting| ClientChain::new(&sighting.chain, sighting.since_unix_ms))
     }
 
     /// The ends of the admitted certificates for which `is_wanted` holds.

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use super::bind::SocketFile;
 use super::listen::{Listeners, Registered};
 use super::start_error::StartError;
-use super::{clean_up, hand_over, keeper, report};
+use super::{clean_up, hand_over, keeper, reload, report};
 use crate::base::spawn;
 use crate::daemon::locks::{lease_watch, remount};
 use crate::daemon::monitors::{clash_watch, hold_limits};
@@ -214,10 +214,7 @@ fn start_worker_threads(shared: &Shared) -> Result<(), StartError> {
 /// waiter may no longer be allowed its lock.
 fn apply_rules_to_inherited_sessions(shared: &Shared) {
     shared.locks.enforce_hosts();
-    shared.locks.identities_changed();
-    if shared.settings.revoke {
-        shared.locks.revoke_by_rules();
-    }
+    reload::apply_to_sessions(shared);
 }
 
 struct OpenedStore {

@@ -201,7 +201,11 @@ impl HandedConnection {
         let input = take_front(bytes, self.input_bytes);
         let output = take_front(bytes, self.output_bytes);
         let is_tls = self.tls.is_some();
-        if let Some(identity) = self.tls.or(self.identity) {
+        if let Some(mut identity) = self.tls.or(self.identity) {
+            // This comes before the session is served, since it may have been revoked meanwhile.
+            if let Some(tls) = shared.tls.get() {
+                identity.chain = tls.track_inherited(identity.chain.take(), identity.certificate.as_deref());
+            }
             mailbox.set_identity(identity.into());
         }
         mailbox.facts.set_socket(socket.as_raw_fd(), Millis(shared.settings.default_delay_ms()));

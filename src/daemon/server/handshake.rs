@@ -139,7 +139,7 @@ async fn shake_hands(
         }
         read => read?,
     }
-    let mut connection = ServerConnection::new(config)?;
+    let mut connection = ServerConnection::new(Arc::clone(&config))?;
     loop {
         if let Err(error) = feed(&mut connection, &record) {
             let mut alert = Vec::new();
@@ -165,7 +165,7 @@ async fn shake_hands(
         tls.note_client(&name.text, chain);
     }
     let (name, is_host) = name.map_or((None, false), |name| (Some(name.text), name.is_of_host));
-    let identity = Identity::of_tls_peer(is_local(&socket), name, is_host);
+    let identity = Identity::of_tls_peer(is_local(&socket), name, is_host, tls.track(chain, &config));
     let layer = Layer::new(identity, connection, &socket)?;
     Ok(Accepted::Tls(socket.into_std()?, layer.into()))
 }

@@ -9,7 +9,7 @@ use super::queries::peek::Scope;
 use super::work::{Showing, Work};
 use crate::access::{Allowed, Right};
 use crate::base::time_slice::TimeSlice;
-use crate::daemon::views::snapshot::{PageCursor, Snapshot, TokenRevoked};
+use crate::daemon::views::snapshot::{Credential, PageCursor, RevokedCredential, Snapshot};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{Done, ErrorWord, Id, Reply};
 
@@ -20,7 +20,7 @@ pub(super) struct Watching {
     /// The last snapshot that the client has received completely, if any.
     shown: Option<Arc<Snapshot>>,
     /// Whether the client has been told that its token is revoked.
-    was_token_revoked: bool,
+    revoked_before: Option<Credential>,
 }
 
 impl Session {
@@ -44,7 +44,7 @@ impl Session {
     /// Forgets what the client has been shown, so that it gets the next snapshot in full.
     fn begin_watching(&mut self, scope: Scope) {
         self.work.retain(|work| !matches!(work, Work::Show(_)));
-        self.watching = Some(Watching { scope, shown: None, was_token_revoked: false });
+        self.watching = Some(Watching { scope, shown: None, revoked_before: None });
     }
 
     pub(super) fn watches(&self) -> Option<Scope> {
@@ -60,10 +60,17 @@ impl Session {
     }
 
     /// A client cannot tell hidden locks from none, so it has to be told of this.
-    fn does_revoked_token_hide_locks(&self) -> bool {
+    fn revocation_that_hides_locks(&self) -> Option<Credential> {
         let identity = self.mailbox.identity();
+        if identity.has_revoked_certificate() {
+            return Some(Credential::Certificate);
+        }
         let is_revoked = identity.token.is_some() && self.shared.access.verified(&identity).token.is_none();
-        is_revoked && self.caller().require(&self.shared, Right::Look, None).is_err()
+        if is_revoked && self.caller().require(&self.shared, Right::Look, None).is_err() {
+            Some(Credential::Token)
+        } else {
+            None
+        }
     }
 
     /// Sends the next piece of the difference between two snapshots. Pieces keep a large difference
@@ -71,7 +78,7 @@ impl Session {
     /// continues, or `None` if it has finished.
     pub(super) fn show(&mut self, showing: Showing, slice: &mut TimeSlice, out: &mut Vec<u8>) -> Option<Showing> {
         let allowed = self.caller().sight(&self.shared);
-        let is_token_revoked = self.does_revoked_token_hide_locks();
+        let revoked = self.revocation_that_hides_locks();
         let watching = self.watching.as_mut()?;
         let Showing { next, after, has_sent } = showing;
         let next = next.unwrap_or_else(|| self.shared.watchers.snapshot());
@@ -82,7 +89,7 @@ impl Session {
             has_sent,
             all: watching.scope == Scope::AllDaemons,
             picked: allowed.as_ref().map(Allowed::picked),
-            token_revoked: TokenRevoked { before: watching.was_token_revoked, now: is_token_revoked },
+            revoked: RevokedCredential { before: watching.revoked_before, now: revoked },
         };
         let page = next.page(&cursor, may_see, slice);
         if let Some(event) = &page.event {
@@ -95,7 +102,7 @@ impl Session {
         // The notice of a snapshot that was taken meanwhile has been ignored.
         let is_latest = Arc::ptr_eq(&self.shared.watchers.snapshot(), &next);
         watching.shown = Some(next);
-        watching.was_token_revoked = is_token_revoked;
+        watching.revoked_before = revoked;
         if !is_latest {
             self.on_new_snapshot();
         }

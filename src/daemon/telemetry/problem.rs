@@ -97,6 +97,9 @@ problems! {
     TlsReload "tls_reload" Degraded
         "the TLS files could not be reloaded, so new certificates and revocations are not in force"
         "correct them, then reload the daemon (systemctl reload distrilock, or SIGHUP)",
+    RevocationsLost "revocations_lost" Degraded
+        "a revocation list is gone, so revoked clients are admitted"
+        "restore crl.pem, or revoke those clients again, and reload the daemon (systemctl reload distrilock, or SIGHUP)",
     TlsOff "tls_off" Degraded
         "the sockets for TLS are not served"
         "correct that, then restart the daemon",

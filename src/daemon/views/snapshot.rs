@@ -290,15 +290,21 @@ pub(crate) struct PageCursor<'a> {
     pub(crate) all: bool,
     /// The access rules that apply to the session; `None`: it sees everything.
     pub(crate) picked: Option<&'a Arc<Picked>>,
-    pub(crate) token_revoked: TokenRevoked,
+    pub(crate) revoked: RevokedCredential,
 }
 
-/// Whether locks are hidden from a session because its token has been revoked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Credential {
+    Token,
+    Certificate,
+}
+
+/// The credential whose revocation hides locks from a session, if any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct TokenRevoked {
+pub(crate) struct RevokedCredential {
     /// With the snapshot that the client was shown before.
-    pub(crate) before: bool,
-    pub(crate) now: bool,
+    pub(crate) before: Option<Credential>,
+    pub(crate) now: Option<Credential>,
 }
 
 #[derive(Debug, Default)]
@@ -314,7 +320,7 @@ struct CachedPage {
     has_sent: bool,
     all: bool,
     picked: Weak<Picked>,
-    token_revoked: TokenRevoked,
+    revoked: RevokedCredential,
     page: Arc<SnapshotPage>,
 }
 
@@ -330,7 +336,7 @@ impl CachedPage {
             && self.all == cursor.all
             && self.shown.ptr_eq(&weak(cursor.shown))
             && self.picked.ptr_eq(&weak(cursor.picked))
-            && self.token_revoked == cursor.token_revoked
+            && self.revoked == cursor.revoked
     }
 }
 
@@ -365,16 +371,20 @@ impl Snapshot {
         may_see: impl Fn(&LockName) -> bool,
         slice: &mut TimeSlice,
     ) -> SnapshotPage {
-        let &PageCursor { shown, after, has_sent, all, token_revoked, .. } = cursor;
+        let &PageCursor { shown, after, has_sent, all, revoked, .. } = cursor;
         let scope = if all { Scope::AllDaemons } else { Scope::ThisDaemon };
         let nothing = Self::default();
         let before = shown.map_or(&nothing, |shown| &**shown);
         let Differences { mut changes, last } = self.changes_since(before, scope, after, may_see, slice);
-        if token_revoked.now {
+        if let Some(credential) = revoked.now {
+            let what = match credential {
+                Credential::Token => "token",
+                Credential::Certificate => "certificate",
+            };
             changes.incomplete =
-                Some("your token has been revoked; ask the daemon's administrator for a new one".into());
+                Some(format!("your {what} has been revoked; ask the daemon's administrator for a new one"));
         }
-        let has_new_report = self.missing(scope) != before.missing(scope) || token_revoked.now != token_revoked.before;
+        let has_new_report = self.missing(scope) != before.missing(scope) || revoked.now != revoked.before;
         let is_last = last.is_none();
         // The last page is sent even if it is empty in three cases: earlier pages have promised
         // more, the client has no snapshot yet, or the report of missing locks has changed.
@@ -405,7 +415,7 @@ impl Pages {
             has_sent: cursor.has_sent,
             all: cursor.all,
             picked: weak(cursor.picked),
-            token_revoked: cursor.token_revoked,
+            revoked: cursor.revoked,
             page: Arc::clone(page),
         };
         let mut pages = locked(&self.0);
@@ -481,7 +491,7 @@ mod tests {
             has_sent: false,
             all: true,
             picked: None,
-            token_revoked: TokenRevoked::default(),
+            revoked: RevokedCredential::default(),
         };
         for (next, member) in [(new(3, &read), "\"unlisted\":3"), (new(0, &unread), "\"incomplete\":")] {
             let event = next.new_page(&cursor, |_| true, &mut TimeSlice::begin()).event.unwrap();

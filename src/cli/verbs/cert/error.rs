@@ -111,6 +111,18 @@ pub(super) enum CertError {
     /// `done` is as for [`Self::StillAdmitted`].
     #[error("{done}the daemon still admits a token of this client, which is in {}", rules.display())]
     TokenStillAdmitted { done: String, rules: PathBuf },
+    /// `done` is as for [`Self::StillAdmitted`].
+    #[error(
+        "{done}the daemon would go on admitting this client, since its user (uid {uid}) cannot read {}; make that file \
+         readable for it, and then reload the daemon", file.display()
+    )]
+    Unreadable { done: String, file: PathBuf, uid: u32 },
+    /// `done` is as for [`Self::StillAdmitted`].
+    #[error(
+        "{done}the certificate of {name} stays valid, since its authority is in {directory}; to revoke it: distrilock \
+         cert {verb} {directory} {name}"
+    )]
+    AuthorityBelow { done: String, verb: &'static str, directory: String, name: String },
     #[error(transparent)]
     Rules(#[from] AccessError),
 }

@@ -4,6 +4,7 @@
 //! - `list`, `renewal` and `retirement` maintain existing credentials. `inventory` is what they
 //!   find in the authority's directory, `authorities` judges it, and `client_name` picks from it.
 //! - `next_steps` is what it tells the user to do, and `service` what it knows of the daemon.
+//!   `daemon_user` checks that the daemon can read a revocation.
 //! - `rules_file` adds clients to the access rules.
 //! - `certificates` is the authority with the daemon's certificate, and `client_certificate` makes
 //!   those of clients. Both renew one from its `public_key`.
@@ -15,6 +16,7 @@ mod authorities;
 mod certificates;
 mod client_certificate;
 mod client_name;
+mod daemon_user;
 mod damaged_list;
 mod error;
 mod files;

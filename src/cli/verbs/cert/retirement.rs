@@ -8,6 +8,7 @@ use super::authorities::{Authorities, Standing};
 use super::certificates::read_certificate;
 use super::client_certificate::files_of_client;
 use super::client_name::ClientName;
+use super::daemon_user;
 use super::error::CertError;
 use super::files::{self, CLIENTS, shown};
 use super::inventory;
@@ -30,6 +31,7 @@ pub(super) fn retire(directory: &Path, name: ClientName<'_>) -> Result<String, C
     let tokens = name.tokens(&rules)?;
     if clients.is_empty() && tokens.is_empty() {
         check_is_client(name)?;
+        check_none_below("", "retire", directory, name)?;
         return Err(CertError::NoHost {
             name: name.typed.to_owned(),
             authority: directory.to_owned(),
@@ -59,11 +61,21 @@ pub(super) fn retire(directory: &Path, name: ClientName<'_>) -> Result<String, C
     report += &tokens_left(&rules, &owners)?;
     report += &advice_for_other_rules(directory, name);
     report += &next_steps::for_reload(directory);
-    // A token needs no such remark: once the rules are reloaded, it proves nothing in any session.
-    if !clients.is_empty() {
-        report += "Sessions that are connected with its certificate continue until they end, or you kick them.\n";
+    let list = directory.join("crl.pem");
+    let mut changed = Vec::new();
+    if !tokens.is_empty() {
+        changed.push(rules.path.as_path());
     }
-    outcome_for_service(outcome(report, still_admitted)?, directory, name)
+    if clients.is_empty() {
+        check_none_below(&report, "retire", directory, name)?;
+    } else {
+        changed.push(&list);
+        report += "Its sessions then get no further lock, but keep those that they hold.\n";
+    }
+    let report = outcome_for_service(outcome(report, still_admitted)?, directory, |rules| {
+        !valid_tokens_in(rules, name).is_empty()
+    })?;
+    daemon_user::check_reads(report, &changed)
 }
 
 pub(super) fn revoke_certificates(directory: &Path, name: ClientName<'_>) -> Result<String, CertError> {
@@ -76,6 +88,7 @@ pub(super) fn revoke_certificates(directory: &Path, name: ClientName<'_>) -> Res
     // This user need not be able to read the rules, which serve only for remarks here.
     let rules = RulesFile::read(&files::absolute(directory)?).ok();
     if clients.is_empty() {
+        check_none_below("", "revoke", directory, name)?;
         if rules.is_some_and(|rules| name.tokens(&rules).is_ok_and(|tokens| !tokens.is_empty())) {
             return Err(CertError::OnlyToken { directory: files::typed(directory), name: name.typed.to_owned() });
         }
@@ -86,8 +99,8 @@ pub(super) fn revoke_certificates(directory: &Path, name: ClientName<'_>) -> Res
     let still_admitted = revocation::revoke(directory, &clients)?;
     let certificates: Vec<String> = clients.iter().map(|client| shown(&file_of(directory, client))).collect();
     let mut report = format!(
-        "added {} to {}; systemctl reload distrilock (or SIGHUP) puts it in force, and sessions that are connected \
-         continue\n",
+        "added {} to {}; systemctl reload distrilock (or SIGHUP) puts it in force, and connected sessions \
+         then get no further lock\n",
         certificates.join(", "),
         shown(&directory.join("crl.pem"))
     );
@@ -96,26 +109,29 @@ pub(super) fn revoke_certificates(directory: &Path, name: ClientName<'_>) -> Res
     if let Some(rules) = &rules {
         report += &tokens_left(rules, &owners)?;
     }
-    outcome(report, still_admitted)
+    daemon_user::check_reads(outcome(report, still_admitted)?, &[&directory.join("crl.pem")])
 }
 
 /// Revokes a token in the rules of `directory`, and removes the files that were made for its host.
 pub(super) fn revoke_token(directory: &Path, name: ClientName<'_>) -> Result<String, CertError> {
     let _lock = Lock::on_directory(directory)?;
-    let (token, mut report) = revoke_in(RulesFile::path_for(directory), name)?;
+    let rules = RulesFile::path_for(directory);
+    let (token, mut report) = revoke_in(rules.clone(), name)?;
     if inventory::hosts_with_token(directory)?.contains(&token) {
         files::remove(&directory.join(CLIENTS).join(&token))?;
     }
-    report += &certificates_left(directory, &BTreeSet::from([token]))?;
+    report += &certificates_left(directory, &BTreeSet::from([token.clone()]))?;
     report += &advice_for_other_rules(directory, name);
-    Ok(report + &next_steps::for_reload(directory))
+    report += &next_steps::for_reload(directory);
+    let report = outcome_for_service(report, directory, |rules| valid_tokens_in(rules, name).contains(&token))?;
+    daemon_user::check_reads(report, &[&rules])
 }
 
 pub(super) fn revoke_token_in_file(rules: &Path, name: ClientName<'_>) -> Result<String, CertError> {
     let (_, report) = revoke_in(rules.to_owned(), name)?;
     // `for_reload` looks for a service that uses a directory. Given a file it finds none, and
     // returns its general advice: send SIGHUP, or reload the unit.
-    Ok(report + &next_steps::for_reload(rules))
+    daemon_user::check_reads(report + &next_steps::for_reload(rules), &[rules])
 }
 
 /// Returns the token's name in the rules, and what was done.
@@ -146,14 +162,42 @@ fn outcome(report: String, still_admitted: Option<PathBuf>) -> Result<String, Ce
     }
 }
 
-/// A retirement has also failed if the packaged service reads other rules, which still have a token
-/// of the client.
-fn outcome_for_service(report: String, directory: &Path, name: ClientName<'_>) -> Result<String, CertError> {
+/// Fails if `directory` has no authority, and its subdirectory `tls` has a certificate of the
+/// client that is not revoked. `/etc/distrilock` is such a directory, and has the access rules too.
+fn check_none_below(done: &str, verb: &'static str, directory: &Path, name: ClientName<'_>) -> Result<(), CertError> {
+    let below = directory.join("tls");
+    // A host that is a client itself has a copy of `ca.pem` in `/etc/distrilock`, but not the key.
+    if directory.join("ca.key").exists() || !below.join("ca.pem").exists() {
+        return Ok(());
+    }
+    let authorities = Authorities::read(&below)?;
+    for client in name.certificates(&below)? {
+        let certificate = read_certificate(&file_of(&below, &client));
+        if !certificate.is_ok_and(|certificate| authorities.standing_of(&certificate) == Standing::Revoked) {
+            let name = files::typed(Path::new(name.typed));
+            return Err(CertError::AuthorityBelow {
+                done: done.to_owned(),
+                verb,
+                directory: files::typed(&below),
+                name,
+            });
+        }
+    }
+    Ok(())
+}
+
+/// A revocation has also failed if the packaged service reads other rules, and `has_token` says
+/// that they still have a token that it was meant for.
+fn outcome_for_service(
+    report: String,
+    directory: &Path,
+    has_token: impl Fn(&Path) -> bool,
+) -> Result<String, CertError> {
     if let Ok(Some(service)) = Service::read(directory)
         && let Some(rules) = service.other_rules()
         // The service has another working directory than this command.
         && rules.is_absolute()
-        && !valid_tokens_in(rules, name).is_empty()
+        && has_token(rules)
     {
         return Err(CertError::TokenStillAdmitted { done: report, rules: rules.to_owned() });
     }

@@ -144,7 +144,7 @@ fn is_credential_from_elsewhere(value: &str) -> bool {
     }
 }
 
-fn systemctl(arguments: &[&str]) -> Option<String> {
+pub(super) fn systemctl(arguments: &[&str]) -> Option<String> {
     let output = Command::new("systemctl").args(arguments).output().ok()?;
     if output.status.success() { Some(String::from_utf8_lossy(&output.stdout).into_owned()) } else { None }
 }

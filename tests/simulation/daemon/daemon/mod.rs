@@ -3,6 +3,9 @@
 mod server;
 
 mod certificates {
+    use std::sync::Arc;
+
+    use crate::base::client_chain::ClientChain;
     use crate::tls::{RenewalNotice, TlsError};
 
     #[derive(Debug)]
@@ -16,6 +19,8 @@ mod certificates {
             fn invalidity(&self) -> Option<String>;
             fn renewal_notice(&self) -> Option<RenewalNotice>;
             fn remember_clients(&self, _: crate::daemon::storage::daemon_dir::DaemonDir) -> ();
+            fn track_inherited(&self, _: Option<Arc<ClientChain>>, _: Option<&str>) -> Option<Arc<ClientChain>>;
+            fn lost_lists(&self) -> Option<String>;
             fn log_validity(&self) -> ();
             fn warn_of_expiry(&self) -> ();
         }

@@ -1,0 +1,138 @@
+//! Revocations that reach a connection in ways that a test of the real daemon cannot arrange: only
+//! a kernel with TLS hands one over.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::time::SystemTime;
+
+use clap::Parser;
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, IsCa, KeyIdMethod, KeyPair,
+    RevokedCertParams,
+};
+use tempfile::TempDir;
+
+use super::*;
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// The files of a daemon that asks its clients for certificates.
+struct Site {
+    directory: TempDir,
+    authority: CertifiedIssuer<'static, KeyPair>,
+}
+
+impl Site {
+    fn new() -> Self {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let site = Self { directory: TempDir::new().unwrap(), authority };
+        let key = KeyPair::generate().unwrap();
+        let own = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &site.authority).unwrap();
+        site.write("ca.pem", &site.authority.pem());
+        site.write("cert.pem", &own.pem());
+        site.write("key.pem", &key.serialize_pem());
+        site
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        let path = self.directory.path().join(name);
+        fs::write(&path, text).unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
+    }
+
+    fn start(&self) -> Tls {
+        let mut arguments = vec!["distrilockd".to_owned()];
+        for (option, name) in [("--tls-cert", "cert.pem"), ("--tls-key", "key.pem"), ("--tls-client-ca", "ca.pem")] {
+            arguments.push(format!("{option}={}", self.directory.path().join(name).display()));
+        }
+        Tls::load(&Settings::parse_from(arguments)).unwrap()
+    }
+
+    fn client(&self, serial: u64, end: SystemTime) -> [CertificateDer<'static>; 1] {
+        let mut params = CertificateParams::new([format!("host{serial}")]).unwrap();
+        params.serial_number = Some(serial.into());
+        params.not_after = end.into();
+        [params.signed_by(&KeyPair::generate().unwrap(), &self.authority).unwrap().der().clone()]
+    }
+
+    fn revoke(&self, serial: u64) {
+        let now = SystemTime::now();
+        let entry = RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: now.into(),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = CertificateRevocationListParams {
+            this_update: now.into(),
+            next_update: (now + DAY).into(),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![entry],
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        self.write("crl.pem", &list.signed_by(&self.authority).unwrap().pem().unwrap());
+    }
+}
+
+fn handed_over(chain: &ClientChain, to: &Tls) -> Arc<ClientChain> {
+    let handed = serde_json::from_str(&serde_json::to_string(chain).unwrap()).unwrap();
+    to.track_inherited(Some(handed), None).unwrap()
+}
+
+/// One client is revoked before a restart, and another one after it.
+#[test]
+fn inherited_connections_are_revoked() {
+    let site = Site::new();
+    let old = site.start();
+    let connect = |serial| old.track(&site.client(serial, SystemTime::now() + DAY), &old.for_streams()).unwrap();
+    let chains = [connect(1), connect(2)];
+    site.revoke(1);
+    let new = site.start();
+    let [first, second] = chains.map(|chain| handed_over(&chain, &new));
+    assert!(first.is_revoked() && !second.is_revoked());
+    site.revoke(2);
+    new.reload().unwrap();
+    assert!(second.is_revoked());
+}
+
+/// The previous process hands over only names. A namesake of another authority does not count.
+#[test]
+fn a_name_stands_for_its_last_certificate() {
+    let site = Site::new();
+    let tls = site.start();
+    tls.note_client("host1", &site.client(1, SystemTime::now() + DAY));
+    tls.note_client("host2", &Site::new().client(2, SystemTime::now() + DAY));
+    assert!(tls.track_inherited(None, Some("host2")).is_none());
+    let chain = tls.track_inherited(None, Some("host1")).unwrap();
+    assert!(!chain.is_revoked());
+    site.revoke(1);
+    tls.reload().unwrap();
+    assert!(chain.is_revoked());
+}
+
+/// A handshake begins before the reload, and ends after it.
+#[test]
+fn a_slow_handshake_does_not_escape_a_revocation() {
+    let site = Site::new();
+    let tls = site.start();
+    let config = tls.for_streams();
+    site.revoke(1);
+    tls.reload().unwrap();
+    assert!(tls.track(&site.client(1, SystemTime::now() + DAY), &config).unwrap().is_revoked());
+}
+
+/// A certificate has expired since its client connected. Only a revocation takes its rights.
+#[test]
+fn an_expired_certificate_counts_until_it_is_revoked() {
+    let site = Site::new();
+    let tls = site.start();
+    let two_days_ago_ms = unix_ms() - 2 * 24 * 3600 * 1000;
+    let chain = handed_over(&ClientChain::new(&site.client(1, SystemTime::now() - DAY), two_days_ago_ms), &tls);
+    assert!(!chain.is_revoked());
+    site.revoke(1);
+    tls.reload().unwrap();
+    assert!(chain.is_revoked());
+}
