@@ -51,9 +51,9 @@ pub(crate) fn on_one_directory(report: &Report) {
         std::mem::swap(&mut one, &mut other);
     }
     report.check("it goes from one to the other, 20 times", passed_on == 20, passed_on);
-    // The nodes send each other hints: both have a socket there.
-    let hints = sh(&format!("ls {SHARED}/.distrilock"));
-    report.check("both can be told at once", hints.matches(".sock").count() == 2, &hints);
+    // The nodes send each other wake-ups: both have a socket there.
+    let files = sh(&format!("ls {SHARED}/.distrilock"));
+    report.check("both can be told at once", files.matches(".sock").count() == 2, &files);
     drop((one, other));
     sh("systemctl stop distrilock@a.service distrilock@b.service");
     let unix = V1::connect("unix:/run/distrilock/a/distrilock.sock").gets("shared");
@@ -103,8 +103,8 @@ pub(crate) fn hardened(report: &Report) {
     let found = sh("pidof distrilockd");
     report.check("pidof finds only the daemon", found == pid.to_string(), found);
     features(report);
-    let hints = sh(&format!("ls {}/.distrilock", guest::DIRECTORY));
-    report.check("it can be told of releases", hints.contains(".sock"), &hints);
+    let files = sh(&format!("ls {}/.distrilock", guest::DIRECTORY));
+    report.check("it can be told of releases", files.contains(".sock"), &files);
     let (_, complaints) = attempt(&format!("journalctl -b -q --no-pager -o cat -p warning -u {SERVICE}"));
     let denied = complaints.to_lowercase();
     report.check("nothing was denied", !denied.contains("permitted") && !denied.contains("denied"), complaints);

@@ -65,19 +65,19 @@ fn wake_ups(daemon: &Daemon) -> usize {
 /// The daemon that holds a lock wakes a waiter when it has read its page, since a release may have
 /// come before that, and again at the release.
 #[test]
-fn word_comes_with_the_release() {
+fn a_wake_up_comes_with_the_release() {
     let (one, two) = two();
     eventually("it is connected", || said(&one, ".sock: connected") > 0);
     let [mut holder, mut waiter] = [&one, &two].map(|daemon| V1::connect(&daemon.tcp()));
     for round in 0..10 {
         knows_of(&one, 0);
-        holder.acquire("word");
-        wait_for(&mut waiter, "word", "exclusive");
+        holder.acquire("job");
+        wait_for(&mut waiter, "job", "exclusive");
         eventually("it is known", || wake_ups(&two) > 2 * round);
-        holder.release("word");
-        granted(&mut waiter, "word");
-        eventually("word came", || wake_ups(&two) > 2 * round + 1);
-        waiter.release("word");
+        holder.release("job");
+        granted(&mut waiter, "job");
+        eventually("the wake-up has come", || wake_ups(&two) > 2 * round + 1);
+        waiter.release("job");
     }
 }
 
@@ -104,7 +104,7 @@ fn only_an_exclusive_holder_announces_its_wake_up() {
 /// A writer's lock passes to a reader of its own daemon: a reader of the other daemon is woken and
 /// joins.
 #[test]
-fn word_comes_when_readers_may_join() {
+fn a_wake_up_comes_when_readers_may_join() {
     let (one, two) = two();
     let mut clients = [&one, &one, &two].map(|daemon| V1::connect(&daemon.tcp()));
     clients[0].acquire("readers");
@@ -115,7 +115,7 @@ fn word_comes_when_readers_may_join() {
     clients[0].release("readers");
     granted(&mut clients[1], "readers");
     granted(&mut clients[2], "readers");
-    eventually("word came", || wake_ups(&two) > 1);
+    eventually("the wake-up has come", || wake_ups(&two) > 1);
 }
 
 /// The holding daemon is killed: the end of its connection is wake-up enough. The
