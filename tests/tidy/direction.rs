@@ -238,8 +238,8 @@ const DEPENDENCIES_FORBIDDEN: [(&str, &[&str], &str); 2] = [
     ),
 ];
 
-/// The packages that the project's brief names, each with what it does here. The brief fixes them,
-/// so none may be dropped or replaced, whatever that would save in build time or size.
+/// The usual libraries for a daemon under systemd, each with what it does here. Others maintain and
+/// test them, so none may be dropped or replaced, whatever that would save in build time or size.
 const DEPENDENCIES_REQUIRED: [(&str, &str); 9] = [
     ("clap", "parses the command lines"),
     ("libsystemd", "finds credentials and the journal's stream, and knows unit names and ids"),
@@ -437,7 +437,7 @@ fn crates_stay_small() {
     none(&offences, "dependencies");
 }
 
-/// A package that the brief names is gone, or only tests or other packages still use it.
+/// A required package is gone, or only tests or other packages still use it.
 #[test]
 fn the_product_uses_each_required_package() {
     let sources = sources();
@@ -453,7 +453,7 @@ fn the_product_uses_each_required_package() {
             offences.push(format!("no crate depends on {package} and uses it: it {purpose}"));
         }
     }
-    none(&offences, "packages that the project's brief requires");
+    none(&offences, "required packages");
 }
 
 /// What a crate is built with: its manifest's `[dependencies]`, those of some targets too.
