@@ -261,3 +261,24 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: db3}
             exp_annotations: {summary: "the daemon on db3 cannot tell whether all scheduled jobs have run"}
+
+  - name: a failure or a gap alerts for 25 hours, once for all daemons
+    interval: 1m
+    input_series:
+      - {series: 'distrilock_job_incident_timestamp_seconds{instance="db1",lock="sync",kind="failure"}', values: "0x1600"}
+      - {series: 'distrilock_job_incident_timestamp_seconds{instance="db2",lock="sync",kind="failure"}', values: "0x1600"}
+      - {series: 'distrilock_job_incident_timestamp_seconds{instance="db1",lock="backup",kind="gap"}', values: "-3600x1600"}
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: DistrilockJobIncident
+        exp_alerts:
+          - exp_labels: {severity: warning, lock: sync, kind: failure}
+            exp_annotations: {summary: "a run of the job sync failed 1h 0m 0s ago"}
+          - exp_labels: {severity: warning, lock: backup, kind: gap}
+            exp_annotations: {summary: "the job backup became late 2h 0m 0s ago"}
+      - eval_time: 24h59m
+        alertname: DistrilockJobIncident
+        exp_alerts:
+          - exp_labels: {severity: warning, lock: sync, kind: failure}
+            exp_annotations: {summary: "a run of the job sync failed 1d 0h 59m 0s ago"}
+      - {eval_time: 25h, alertname: DistrilockJobIncident}

@@ -102,7 +102,17 @@ fn series(daemon: &Daemon) -> Vec<Value> {
     let lines =
         text.lines().filter(|line| line.starts_with("distrilock_job") || line.starts_with("distrilock_problem"));
     let samples = lines.filter_map(|line| line.rsplit_once(' '));
-    samples.map(|(series, value)| json!({"series": series, "values": format!("{value}x40")})).collect()
+    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock").as_secs_f64();
+    let mut all = Vec::new();
+    for (series, value) in samples {
+        let mut value: f64 = value.parse().expect("a number");
+        // promtool's clock starts at 0.
+        if series.contains("_timestamp_seconds") {
+            value = (value - now_s).round();
+        }
+        all.push(json!({"series": series, "values": format!("{value}x40")}));
+    }
+    all
 }
 
 /// Each kind of job is scraped just before its next run, when it looks its worst, and none alerts.
@@ -132,6 +142,36 @@ fn only_jobs_in_trouble_alert() {
             expected.push(json!({"labels": format!("{{alertname=\"{alert}\", lock=\"{lock}\"}}"), "value": 1}));
         }
     }
+    assert_firing(&daemon, &expected);
+}
+
+/// Each job has run again, so its state is good. A failure or a lost run before that alerts until
+/// it is 25 hours old, unless a retry has repaired it.
+#[test]
+fn trouble_alerts_after_the_next_run_has_begun() {
+    let daemon = Daemon::setup().tcp("127.0.0.1:0").flag("--open", "--no-board").start();
+    let mut host = V1::connect(&daemon.tcp());
+    let mut expected = Vec::new();
+    for (job, options, earlier_ms, outcome, alerts) in [
+        ("frequent", "--once-per 10m", 11 * MINUTE_MS, Outcome::Ended(1), true),
+        ("cut-off", "--once-per day", DAY_MS + MINUTE_MS, Outcome::CutOff, true),
+        ("lost-night", "--once-per day", 2 * DAY_MS, Outcome::Ended(0), true),
+        ("late-long-ago", "--once-per day", 3 * DAY_MS, Outcome::Ended(0), false),
+        ("repaired", "--once-for v42", HOUR_MS, Outcome::Ended(1), false),
+        ("healthy", "--once-per day", DAY_MS, Outcome::Ended(0), false),
+    ] {
+        record(&mut host, job, options, earlier_ms, outcome);
+        record(&mut host, job, options, MINUTE_MS, Outcome::Running);
+        if alerts {
+            let labels = format!("{{alertname=\"DistrilockJobIncident\", lock=\"{job}\"}}");
+            expected.push(json!({"labels": labels, "value": 1}));
+        }
+    }
+    assert_firing(&daemon, &expected);
+}
+
+/// Scrapes another daemon of the directory, and checks which alerts fire 35 minutes later.
+fn assert_firing(daemon: &Daemon, expected: &[Value]) {
     let scraped = Daemon::setup().directory(daemon.directory()).start();
     let firing = "count by (alertname, lock) (ALERTS{alertstate=\"firing\"})";
     // JSON is YAML too.

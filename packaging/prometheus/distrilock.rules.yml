@@ -145,6 +145,16 @@ groups:
         annotations:
           summary: the job {{ $labels.lock }} is still running, and its next run is overdue
 
+      # The next run ends the states above, perhaps before their alerts fire. This one lasts for as
+      # long as `last-run --check` reports the failure or the gap.
+      - alert: DistrilockJobIncident
+        expr: time() - max by (job, lock, kind) (distrilock_job_incident_timestamp_seconds) < 25 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ if eq $labels.kind "gap" }}the job {{ $labels.lock }} became late{{ else }}a run of the job
+            {{ $labels.lock }} failed{{ end }} {{ $value | humanizeDuration }} ago
+
       - alert: DistrilockJobsUnknown
         expr: distrilock_jobs_readable == 0
         for: 30m

@@ -22,7 +22,7 @@ pub(crate) mod notices;
 
 use crate::base::omit::is_omitted;
 use calendar::{CalendarError, CalendarPeriod};
-use distrilock_protocol::v1::{CalendarUnit, OnceRun, SkipWord};
+use distrilock_protocol::v1::{CalendarUnit, JobSchedule, OnceRun, SkipWord};
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
@@ -42,6 +42,17 @@ pub(crate) const CLOCK_ERROR_MS: u64 = 1000;
 /// start at midnight in UTC+14 is the same moment as the previous day's in UTC-10. Beyond this
 /// offset the western zone is assumed, which is right from Hawaii to New Zealand.
 const EASTMOST_OFFSET_MS: i64 = 27 * 30 * 60_000;
+
+/// Returns how long after the start of its latest run a job is late, or `None` if it never is.
+pub(crate) fn late_after_ms(schedule: Option<&JobSchedule>, period_ms: Option<u64>) -> Option<u64> {
+    match schedule {
+        Some(JobSchedule { never_late: true, .. }) => None,
+        Some(JobSchedule { late_after_ms: Some(stated_ms), .. }) => Some(*stated_ms),
+        // An eighth more covers a day of 24 hours after one of 23, and March after February. A job
+        // without a period, such as one with the user's key, is then never late.
+        _ => period_ms.map(|period_ms| period_ms.saturating_add(period_ms / 8)),
+    }
+}
 
 /// What a run covers, so that no other run of its job is due for it.
 #[derive(Clone, Debug)]

@@ -1,7 +1,12 @@
 //! [`JobHealth`]: whether a scheduled job needs attention. `distrilock last-run`, the metrics,
 //! `/api/v1/jobs` and the page all show this one judgement (docs/internals/decisions/0058).
 
+use crate::due;
 use distrilock_protocol::v1::{Attempt, JobSchedule, LastRun};
+
+/// For how long a job's last failure or gap is reported: the longest time between two daily checks,
+/// which is when summer time ends. The shipped alert and the page have the same figure.
+pub(crate) const INCIDENT_REPORTED_MS: u64 = 25 * 3_600_000;
 
 /// Two readings of a run's age can differ by this much, since they estimate a file server's clock.
 const CLOCK_ERROR_MS: u64 = 1000;
@@ -86,13 +91,7 @@ impl JobStatus {
         // start of the period (`Serves::backdating_ms` in `due`).
         let age_ms = attempt.map(|it| it.age_ms).or(run.map(|it| it.age_ms)).unwrap_or(0);
         let period_ms = attempt.and_then(|it| it.period_ms).or(run.and_then(|it| it.period_ms));
-        let late_after_ms = match schedule {
-            Some(JobSchedule { never_late: true, .. }) => None,
-            Some(JobSchedule { late_after_ms: Some(stated_ms), .. }) => Some(*stated_ms),
-            // An eighth more covers a day of 24 hours after one of 23, and March after February. A
-            // job without a period, such as one with the user's key, is then never late.
-            _ => period_ms.map(|period_ms| period_ms.saturating_add(period_ms / 8)),
-        };
+        let late_after_ms = due::late_after_ms(schedule, period_ms);
         let is_overdue = late_after_ms.is_some_and(|late_after_ms| age_ms > late_after_ms);
         let mut state = match attempt {
             Some(Attempt { status: None, .. }) => match lock_use() {

@@ -20,7 +20,7 @@ mod view;
 mod waiters_ahead;
 mod wire;
 
-pub(crate) use job::{JobHealth, JobStatus, LockUse};
+pub(crate) use job::{INCIDENT_REPORTED_MS, JobHealth, JobStatus, LockUse};
 pub(crate) use obstacle::disagreement;
 pub(crate) use pool::paused_members;
 pub(crate) use request::LockRequest;

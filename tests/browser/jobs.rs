@@ -86,6 +86,21 @@ fn a_job_that_hangs() {
     is_content(&browser);
 }
 
+/// A migration has failed, and the next version has succeeded. The page still shows the failure.
+#[test]
+fn an_earlier_failure_is_shown() {
+    let daemon = Daemon::start();
+    let run = format!("distrilock run --server ws://{} --once-for", daemon.ws());
+    assert_eq!(ended(shell(&format!("{run} '<i>v1</i>' schema false"))).code(), 1);
+    assert_eq!(ended(shell(&format!("{run} v2 schema true"))).code(), 0);
+    let browser = open(&daemon);
+    go(&browser, "view=jobs");
+    shows(&browser, "window", "an earlier run failed");
+    go(&browser, "view=jobs&open=schema");
+    shows(&browser, "detail", "status 1, for <i>v1</i>");
+    is_content(&browser);
+}
+
 /// Two migrations have run, and one has failed. The list and the details say for which keys.
 #[test]
 fn a_migration_shows_its_key() {

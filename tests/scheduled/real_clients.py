@@ -19,6 +19,9 @@ from stage import TIMEOUT, Broken, Json, Stage
 #: The command's status if the daemon cannot read the record.
 SYSTEM = 71
 
+#: What the check says of a failure and of a gap that a later run has followed.
+INCIDENTS = (": an earlier run ", ": the job became late ")
+
 #: Says its key, and ends as its input says.
 JOB = 'echo "works $DISTRILOCK_PERIOD"; read status; [ "$status" != 143 ] || kill -TERM $$; exit "$status"'
 
@@ -79,7 +82,10 @@ def forget(stage: Stage, name: str) -> None:
 
 def passes_check(stage: Stage, name: str) -> bool:
     done = last_run(stage, "--check", name)
-    if (done.returncode == 0) != (done.stdout + done.stderr == ""):
+    # weeks.py judges what it says of earlier runs.
+    lines = (done.stdout + done.stderr).splitlines()
+    of_present = [line for line in lines if not any(words in line for words in INCIDENTS)]
+    if (done.returncode == 0) != (not of_present):
         raise Broken(f"--check has status {done.returncode}, and prints {done.stdout + done.stderr!r}")
     return done.returncode == 0
 

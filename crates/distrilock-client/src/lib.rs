@@ -76,6 +76,7 @@ pub use distrilock_protocol::v1::{ChangesWithDelays, DelayWord, LockDelay, Recor
 pub use distrilock_protocol::v1::{
     HistoryChange, HistoryEvent, HistoryPage, HistoryQuery, HistorySummary, HistoryUser,
 };
+pub use distrilock_protocol::v1::{JobFailure, JobGap};
 #[doc(hidden)]
 pub use encoding::{TEXT_PREFIX, escaped, path_of_name, text_of_name};
 pub use encoding::{name_of_text, shown_name};

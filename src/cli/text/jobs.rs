@@ -129,7 +129,7 @@ pub(crate) fn failure_first(state: &str) -> Option<String> {
 
 /// The signal that ended a command with this status, in brackets. A program can also exit with such
 /// a status, as shells do whose last command was ended.
-fn signal_of(status: u8) -> String {
+pub(super) fn signal_of(status: u8) -> String {
     let number = status.checked_sub(status::SIGNALLED).map(i32::from);
     let signal = number.and_then(|number| Signal::try_from(number).ok());
     signal.map(|signal| format!(" ({signal})")).unwrap_or_default()

@@ -1,6 +1,7 @@
 //! What people read.
 //!
-//! - `sessions`, `delay`, `pause`, `pools`, `restrictions` and `jobs` describe a daemon's answers.
+//! - `sessions`, `delay`, `pause`, `pools`, `restrictions`, `jobs` and `incidents` describe a
+//!   daemon's answers.
 //! - `table` and `terminal` lay text out.
 //! - `hint` guesses what a wrong command line meant, and `warnings` what a valid one did not;
 //!   both recognize `programs`.
@@ -8,6 +9,7 @@
 
 pub(super) mod delay;
 pub(super) mod hint;
+pub(super) mod incidents;
 pub(super) mod jobs;
 pub(super) mod output;
 pub(super) mod pause;

@@ -8,6 +8,7 @@
 //! | `records/end_text` | **format**: `ends/NAME.end`, how the latest run went |
 //! | `records/by_job` | **format**, within the end file: when each job last ran |
 //! | `records/keys` | **format**: `keys/NAME.key`, the periods and keys served |
+//! | `records/incidents` | **format**, within the key file: the last failure and the last gap |
 //! | `records/run_files` | reads what the three files say of a name, or of one job |
 //! | `records/once/` | the steps of the op `once` on those files; `crate::due` decides |
 //! | `records/damage` | says why one of those files cannot be read |

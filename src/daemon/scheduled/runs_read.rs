@@ -10,7 +10,7 @@ use super::records::run_files::{KnownRun, LatestRun};
 use crate::base::clock::millis;
 use crate::due::FOREVER_MS;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Attempt, LastRun};
+use distrilock_protocol::v1::{Attempt, JobSchedule, LastRun};
 
 /// The runs under all names, or under one.
 #[derive(Debug)]
@@ -60,6 +60,18 @@ impl RunsRead {
             status: end.map(|end| end.status),
         });
         (last, attempt)
+    }
+
+    /// Its schedule as clients see it now.
+    pub(crate) fn schedule(&self, known: &KnownRun) -> Option<JobSchedule> {
+        let mut schedule = known.schedule.clone()?;
+        if let Some(failure) = &mut schedule.last_failure {
+            failure.age_ms = failure.age_ms.saturating_add(self.age_ms());
+        }
+        if let Some(gap) = &mut schedule.last_gap {
+            gap.age_ms = gap.age_ms.saturating_add(self.age_ms());
+        }
+        Some(schedule)
     }
 
     /// Why runs may be missing.

@@ -6,6 +6,7 @@ mod backup;
 mod check;
 mod damage;
 mod forget;
+mod incidents;
 mod interrupted;
 mod keys;
 mod records;

@@ -44,7 +44,7 @@ pub use op::job::{
     Encloses, JOB_WAITS_FOR_ITSELF, Job, JobKey, JobReply, OfJob, held_around, is_about_job, is_held_around,
 };
 pub use op::look::{Attempt, Changes, ChangesWithDelays, LastRun, Listed, Listing, Peeked, RunsListed, SessionInfo};
-pub use op::once::{CalendarUnit, JobSchedule, OnceReply, OnceRequest, OnceRun, OnceStep};
+pub use op::once::{CalendarUnit, JobFailure, JobGap, JobSchedule, OnceReply, OnceRequest, OnceRun, OnceStep};
 pub use op::pool_member::PoolMember;
 pub use op::queue::{RecordedSequence, Replace, Replacing};
 pub use op::reserved::Reservation;

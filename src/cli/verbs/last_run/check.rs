@@ -19,10 +19,11 @@ use crate::cli::lock::lists;
 use crate::cli::lock::time_limit::TimeLimit;
 use crate::cli::options::names::shown;
 use crate::cli::options::{LastRunOptions, ServerOptions};
+use crate::cli::text::incidents;
 use crate::cli::text::jobs::Job;
 use crate::cli::text::output::{duration, escaped, message, print};
 use crate::cli::text::restrictions;
-use crate::explain::JobHealth;
+use crate::explain::{INCIDENT_REPORTED_MS, JobHealth};
 use distrilock_client::Client;
 
 /// A check that hangs would never mail, so it gives up this long after it has connected.
@@ -31,7 +32,7 @@ const CHECKED_WITHIN: Duration = Duration::from_secs(50);
 /// How bad a finding is, the least first. This is not the order of the exit statuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Severity {
-    /// All jobs are well, but will not stay so unless somebody acts.
+    /// The jobs are well at present, but one was not, or they will not stay so.
     Notice,
     Warning,
     Unknown,
@@ -104,6 +105,7 @@ async fn examine(client: &Client, options: &LastRunOptions) -> Result<Vec<Findin
         Ok(Survey { jobs, incomplete }) => {
             point_to_options(&jobs);
             findings.extend(jobs.iter().filter(|job| job.state.needs_attention()).map(about_job));
+            findings.extend(jobs.iter().flat_map(about_incidents));
             if let Some(why) = incomplete {
                 findings.push(Finding { severity: Severity::Unknown, text: lists::incomplete(&why), json: None });
             } else if jobs.is_empty() {
@@ -125,6 +127,13 @@ async fn examine(client: &Client, options: &LastRunOptions) -> Result<Vec<Findin
         findings.push(Finding::new(severity, &format!("{}; {}", problem.message, problem.remedy)));
     }
     Ok(findings)
+}
+
+/// A later run has ended these states, perhaps before any check could see them.
+fn about_incidents(job: &SurveyedJob) -> Vec<Finding> {
+    let recent = incidents::of(&job.lock).into_iter().filter(|incident| incident.age_ms < INCIDENT_REPORTED_MS);
+    let name = shown(&job.lock.lock);
+    recent.map(|incident| Finding::new(Severity::Notice, &format!("{name}: {}", incident.sentence))).collect()
 }
 
 fn about_job(job: &SurveyedJob) -> Finding {

@@ -18,6 +18,7 @@ use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::{Names, as_argument, shown};
 use crate::cli::status;
 use crate::cli::text::delay;
+use crate::cli::text::incidents;
 use crate::cli::text::jobs::Job;
 use crate::cli::text::output::{escaped, message, print};
 use crate::cli::text::restrictions;
@@ -29,7 +30,7 @@ use distrilock_client::{AcquireError, Client, ErrorWord, LockName, RequestError,
 pub(super) async fn main(client: &Client, options: &LastRunOptions, names: &Names) -> Result<u8, CommandError> {
     let mut status = status::DONE;
     for name in &names.0 {
-        let Outcome { text, is_busy, obstacles } =
+        let Outcome { text, is_busy, remarks } =
             if options.forget { forget(client, names, name).await? } else { describe(client, names, name).await? };
         if is_busy {
             status = status::BUSY;
@@ -37,7 +38,7 @@ pub(super) async fn main(client: &Client, options: &LastRunOptions, names: &Name
             status = options.no_run_exit_code.unwrap_or(status::DONE);
         }
         let text = text.as_deref().unwrap_or("no run is recorded");
-        print(&format!("{}: {text}{obstacles}\n", escaped(&shown(name.as_str()))))?;
+        print(&format!("{}: {text}{remarks}\n", escaped(&shown(name.as_str()))))?;
     }
     Ok(status)
 }
@@ -47,13 +48,13 @@ struct Outcome {
     /// `None` if no run is recorded.
     text: Option<String>,
     is_busy: bool,
-    /// What may keep runs from starting, each after a semicolon.
-    obstacles: String,
+    /// What may keep runs from starting, and what has gone wrong before, each after a semicolon.
+    remarks: String,
 }
 
 impl Outcome {
     fn busy(text: String) -> Self {
-        Self { text: Some(text), is_busy: true, obstacles: String::new() }
+        Self { text: Some(text), is_busy: true, remarks: String::new() }
     }
 }
 
@@ -73,11 +74,14 @@ async fn describe(client: &Client, names: &Names, name: &LockName) -> Result<Out
     let mut reasons = restrictions::each(&lock);
     reasons.extend(lock.delay.as_ref().map(|it| format!("is in a {}", delay::describe(it))));
     reasons.extend(skipped_runs(client, &lock).await.map(|skipped| format!("was {skipped}")));
-    let mut obstacles: String = reasons.iter().map(|reason| format!("; it {}", escaped(reason))).collect();
+    let mut remarks: String = reasons.iter().map(|reason| format!("; it {}", escaped(reason))).collect();
     if let Some(why) = unreadable(&lock) {
-        obstacles += &format!("; {}", escaped(why));
+        remarks += &format!("; {}", escaped(why));
     }
-    Ok(Outcome { text, is_busy: lock.is_locked(), obstacles })
+    for incident in incidents::of(&lock) {
+        remarks += &format!("; {}", escaped(&incident.sentence));
+    }
+    Ok(Outcome { text, is_busy: lock.is_locked(), remarks })
 }
 
 async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<Outcome, CommandError> {
@@ -126,5 +130,5 @@ async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<Outco
     // `Duration::MAX` makes the daemon forget the earlier runs.
     held.record_run(Duration::MAX, None).await.map_err(CommandError::record(client))?;
     held.release().await.map_err(CommandError::request(client))?;
-    Ok(Outcome { text: Some(text), is_busy: false, obstacles: String::new() })
+    Ok(Outcome { text: Some(text), is_busy: false, remarks: String::new() })
 }

@@ -26,6 +26,7 @@ use crate::daemon::storage::daemon_dir::name_file::NameFileKind;
 use crate::daemon::storage::daemon_dir::retention::Relevance;
 use distrilock_engine::SessionId;
 use distrilock_engine::time::{Millis, UnixTime};
+use distrilock_protocol::limits::HELLO_HOST_BYTES_MAX;
 use distrilock_protocol::want::JobKey;
 
 /// How every such file begins. A version follows.
@@ -119,6 +120,11 @@ pub(super) fn content(bytes: &[u8]) -> Content {
     // Blocks that were allocated to a file and never written read as zeros.
     let is_blank = bytes.iter().all(|byte| *byte == 0);
     if has_magic || is_cut_in_magic || is_blank { Content::Nothing } else { Content::Foreign }
+}
+
+/// Returns whether a `hello` could have named this host.
+pub(super) fn is_valid_host(host: &str) -> bool {
+    host.len() <= HELLO_HOST_BYTES_MAX && !host.chars().any(char::is_control)
 }
 
 impl EndFile {

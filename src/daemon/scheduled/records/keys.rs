@@ -3,7 +3,7 @@
 //! A *key* says what a run was for: a calendar period such as `2027-01-01`, or a text that the user
 //! states. A run has *served* its key once it counts, and later runs of the job with that key are
 //! skipped. The file lists the keys that each job has served. It also says after how long the
-//! latest run wants its job to be reported as late.
+//! latest run wants its job to be reported as late, and has its `incidents`.
 //!
 //! The name's lock protects the file like the stamp. It is separate from the end file because
 //! earlier releases drop what they do not know there. They still write the stamp, so each list of
@@ -19,6 +19,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::incidents::Incidents;
 use crate::base::omit::is_omitted;
 use crate::daemon::storage::daemon_dir;
 use crate::daemon::storage::daemon_dir::framed_text::{json_of, json_text};
@@ -51,6 +52,8 @@ pub(super) struct KeyFile {
     pub(super) latest: Latest,
     /// The list that was written last comes last.
     pub(super) lists: Vec<KeyList>,
+    #[serde(skip_serializing_if = "Incidents::is_empty")]
+    pub(super) incidents: Incidents,
 }
 
 /// What the latest run that has used the op `once` has said, whether it counts or not.
@@ -130,8 +133,11 @@ impl KeyFile {
             match self.lists.iter_mut().max_by_key(|list| list.keys.len()) {
                 Some(longest) if longest.keys.len() > 1 => drop(longest.keys.drain(..longest.keys.len() / 2)),
                 Some(_) => drop(self.lists.remove(0)),
-                // No list is left, so the latest key alone is too long. No daemon writes one.
-                None => self.latest.key = None,
+                // No list is left, so a single key or host is too long. No daemon writes one.
+                None => {
+                    self.latest.key = None;
+                    self.incidents = Incidents::default();
+                }
             }
         }
     }

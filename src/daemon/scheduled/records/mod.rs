@@ -5,13 +5,15 @@
 //!   format.
 //! - The end file says how the latest run went, and when each job last ran (`by_job`). `run_end`
 //!   writes it; `end_text` is its format.
-//! - The key file (`keys`) says which periods and keys each job has served.
+//! - The key file (`keys`) says which periods and keys each job has served. It also has the
+//!   last failure and the last gap (`incidents`).
 //!
 //! `run_files` reads all three together. `once` answers the op of that name, and writes them.
 
 pub(crate) mod by_job;
 pub(crate) mod damage;
 pub(crate) mod end_text;
+mod incidents;
 pub(crate) mod keys;
 pub(crate) mod once;
 pub(crate) mod run_end;

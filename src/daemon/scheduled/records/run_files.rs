@@ -13,14 +13,13 @@ use std::collections::BTreeMap;
 use std::io;
 
 use super::damage::{Damage, DamagedFile};
-use super::end_text::{Content, ENDS, EndFile, RunEnd, content};
+use super::end_text::{Content, ENDS, EndFile, RunEnd, content, is_valid_host};
 use super::keys::{KEYS, KeyFile, KeylessRun};
 use super::stamp_text::{self, STAMPS};
 use crate::daemon::storage::daemon_dir::name_file::{NameFile, NameFileKind};
 use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::due::FOREVER_MS;
 use distrilock_engine::SessionId;
-use distrilock_protocol::limits::HELLO_HOST_BYTES_MAX;
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{JobSchedule, OnceRun};
 use distrilock_protocol::want::{JobKey, may_have_begun};
@@ -144,8 +143,8 @@ impl RunFiles {
         is_latest && run.began_ms > 0
     }
 
-    /// Returns the latest run's key and when its job is late, or `None` if neither was stated.
-    /// The latter is what the last run with the op `once` has stated, even if others have followed.
+    /// Returns the latest run's key, when its job is late, and its incidents, if any is known. The
+    /// second is what the last run with the op `once` has stated, even if others have followed.
     pub(super) fn schedule(&self) -> Option<JobSchedule> {
         let stated = &self.keys.latest;
         let runs_once_per_key = self.latest_period_ms() >= FOREVER_MS;
@@ -153,6 +152,8 @@ impl RunFiles {
         schedule.key = self.latest_key().map(str::to_owned);
         schedule.late_after_ms = stated.late_after_ms;
         schedule.never_late = stated.late_after_ms.is_none() && (stated.never_late || runs_once_per_key);
+        schedule.last_failure = self.keys.incidents.failure.as_ref().map(|failure| failure.shown(self.now_ms));
+        schedule.last_gap = self.keys.incidents.gap.map(|gap| gap.shown(self.now_ms));
         if schedule == JobSchedule::default() { None } else { Some(schedule) }
     }
 
@@ -200,7 +201,7 @@ pub(crate) struct KnownRun {
     pub last: Option<(u64, u64)>,
     /// The latest run, whether it counts or not, if it has reported its state.
     pub latest: Option<LatestRun>,
-    /// The key of the latest run, and when its job is late.
+    /// The key of the latest run, when its job is late, and its incidents.
     pub schedule: Option<JobSchedule>,
     /// The content of the files from which these were derived.
     pub files: RunFiles,
@@ -319,11 +320,10 @@ impl LatestRun {
     /// Converts an end file for display. Anyone who can write the file may have put anything into
     /// it, so a host name that no `hello` could have carried is left out.
     fn of(run: EndFile, now_ms: i64) -> Self {
-        let is_valid_host = |host: &String| host.len() <= HELLO_HOST_BYTES_MAX && !host.chars().any(char::is_control);
         Self {
             age_ms: now_ms.abs_diff(run.true_began_ms()),
             period_ms: run.period_ms,
-            host: run.host.filter(is_valid_host),
+            host: run.host.filter(|host| is_valid_host(host)),
             end: run.end,
         }
     }
@@ -358,7 +358,7 @@ pub(crate) fn read_all_runs(
     })?;
     let unread_keys = KEYS.read_each(&lock_dir.dir, &is_wanted, |name, read| {
         let known = runs.entry(name.clone()).or_default();
-        known.files.keys.latest = known.read_keys(name, read).latest;
+        known.files.keys = KeyFile { lists: Vec::new(), ..known.read_keys(name, read) };
     })?;
     runs.retain(|_, known| known.finish());
     Ok((runs, unread_stamps + unread_ends + unread_keys))

@@ -36,7 +36,7 @@ use crate::limits::{JOBS_PER_PAGE_MAX, SESSIONS_PER_PAGE_MAX};
 use crate::settings::Address;
 use distrilock_engine::{SessionId, Totals};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Attempt, HealthReport, Introduction, LastRun};
+use distrilock_protocol::v1::{Attempt, HealthReport, Introduction, JobFailure, JobGap, LastRun};
 
 #[derive(Serialize)]
 struct Sessions {
@@ -80,6 +80,10 @@ struct JobEntry {
     run: Option<LastRun>,
     #[serde(skip_serializing_if = "Option::is_none")]
     attempt: Option<Attempt>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_failure: Option<JobFailure>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_gap: Option<JobGap>,
 }
 
 /// What became of a lock lately, as far as this process knows.
@@ -229,8 +233,15 @@ pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Resu
                 page.more = true;
                 break;
             }
-            let JudgedJob { run, attempt, status } = states.of(lock, known);
-            page.jobs.push(JobEntry { lock: lock.clone(), state: status.state.word(), run, attempt });
+            let JudgedJob { run, attempt, status, last_failure, last_gap } = states.of(lock, known);
+            page.jobs.push(JobEntry {
+                lock: lock.clone(),
+                state: status.state.word(),
+                run,
+                attempt,
+                last_failure,
+                last_gap,
+            });
         }
         breathe(&mut slice).await;
     }

@@ -23,7 +23,7 @@ use crate::daemon::views::remote::RemoteLocks;
 use crate::explain::{JobStatus, LockUse};
 use crate::limits::{BOARD_FRESH_MS, BOARD_WAIT_MS_MAX};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Attempt, LastRun};
+use distrilock_protocol::v1::{Attempt, JobFailure, JobGap, JobSchedule, LastRun};
 
 /// How many jobs are checked again for one request. The state of further ones is unknown.
 const RECHECKS_MAX: usize = 256;
@@ -86,6 +86,8 @@ pub(super) struct JudgedJob {
     pub(super) run: Option<LastRun>,
     pub(super) attempt: Option<Attempt>,
     pub(super) status: JobStatus,
+    pub(super) last_failure: Option<JobFailure>,
+    pub(super) last_gap: Option<JobGap>,
 }
 
 /// What the jobs of one reading are judged by.
@@ -141,16 +143,16 @@ impl<'a> JobStates<'a> {
     /// that names that were given up long ago go to the end. Jobs that are not late, or never are,
     /// tie whatever their age, and stay in the order of their names. `metrics` cuts only the age
     /// from a job in trouble that is beyond its limit, and never the state.
-    pub(super) async fn by_urgency(&self) -> Vec<(&'a LockName, JobStatus)> {
+    pub(super) async fn by_urgency(&self) -> Vec<(&'a LockName, JudgedJob)> {
         let mut slice = TimeSlice::begin();
         let mut jobs = Vec::new();
         for (lock, known) in &self.runs.known {
             if known.is_of_job() {
-                jobs.push((lock, self.of(lock, known).status));
+                jobs.push((lock, self.of(lock, known)));
             }
             breathe(&mut slice).await;
         }
-        jobs.sort_by_cached_key(|(_, job)| {
+        jobs.sort_by_cached_key(|(_, JudgedJob { status: job, .. })| {
             // Recency is measured in multiples of the time after which the job is late. A job
             // without such a time gets 0.
             let overdue_times = job.age_ms / job.late_after_ms.unwrap_or(u64::MAX).max(1);
@@ -182,5 +184,6 @@ fn runs_without_end(runs: &RunsRead) -> Vec<(&LockName, Attempt)> {
 fn judge(reading: &RunsRead, known: &KnownRun, lock_use: impl FnOnce() -> LockUse) -> JudgedJob {
     let (run, attempt) = reading.shown(known);
     let status = JobStatus::of(run, attempt.as_ref(), known.schedule.as_ref(), lock_use);
-    JudgedJob { run, attempt, status }
+    let JobSchedule { last_failure, last_gap, .. } = reading.schedule(known).unwrap_or_default();
+    JudgedJob { run, attempt, status, last_failure, last_gap }
 }

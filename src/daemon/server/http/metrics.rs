@@ -17,7 +17,7 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::api::count;
 use super::format::{Format, with_both_spellings};
-use super::jobs::JobStates;
+use super::jobs::{JobStates, JudgedJob};
 use super::response::{Response, of_type};
 use super::site::Site;
 use crate::base::clock::now_ms;
@@ -32,7 +32,7 @@ use crate::daemon::shared::Shared;
 use crate::daemon::telemetry::counts::Histogram;
 use crate::daemon::telemetry::log::Trouble;
 use crate::daemon::telemetry::problem::Problem;
-use crate::explain::JobHealth;
+use crate::explain::{INCIDENT_REPORTED_MS, JobHealth};
 use crate::limits::{METRIC_JOBS_MAX, METRIC_NAMES_MAX};
 use distrilock_protocol::name::LockName;
 
@@ -279,16 +279,16 @@ async fn jobs(site: &Site, health: &Health) -> Vec<Family> {
     }
     let Ok(runs) = shared.boards.runs.for_scrape().await else { return vec![readable(0.0)] };
     let jobs = JobStates::new(shared, &site.rechecks, &runs).await.by_urgency().await;
-    let are_all_known = runs.is_complete() && jobs.iter().all(|(_, job)| job.state != JobHealth::Unknown);
+    let are_all_known = runs.is_complete() && jobs.iter().all(|(_, job)| job.status.state != JobHealth::Unknown);
 
     let mut totals = Vec::new();
     for state in JobHealth::ALL {
-        let count = jobs.iter().filter(|(_, job)| job.state == state).count();
+        let count = jobs.iter().filter(|(_, job)| job.status.state == state).count();
         totals.push((vec![("state", state.word().to_owned())], float(count)));
     }
     let mut states = Vec::new();
     let mut ages = Vec::new();
-    for (index, (lock, job)) in jobs.iter().enumerate() {
+    for (index, (lock, JudgedJob { status: job, .. })) in jobs.iter().enumerate() {
         let is_within_limit = index < METRIC_JOBS_MAX;
         // The alerts rest on this series, so the limit must not cut it from a job in trouble.
         if is_within_limit || job.state.needs_attention() {
@@ -308,7 +308,24 @@ async fn jobs(site: &Site, health: &Health) -> Vec<Family> {
         Family::gauges("jobs", "Scheduled jobs, by their state; the same at all daemons", totals),
         Family::gauges("job_state", "1 for the state that a scheduled job is in", states),
         Family::gauges("job_age_seconds", "How long ago its latest run began", ages),
+        job_incidents(&jobs),
     ]
+}
+
+fn job_incidents(jobs: &[(&LockName, JudgedJob)]) -> Family {
+    let mut times = Vec::new();
+    for (index, (lock, job)) in jobs.iter().enumerate() {
+        let failure = job.last_failure.as_ref().map(|failure| ("failure", failure.age_ms));
+        let gap = job.last_gap.map(|gap| ("gap", gap.age_ms));
+        for (kind, age_ms) in failure.into_iter().chain(gap) {
+            // An alert rests on a recent one, so the limit must not cut it.
+            if index < METRIC_JOBS_MAX || age_ms < INCIDENT_REPORTED_MS {
+                let at = Duration::from_millis(now_ms().saturating_sub(age_ms));
+                times.push((vec![("lock", lock.to_string()), ("kind", kind.to_owned())], at.as_secs_f64()));
+            }
+        }
+    }
+    Family::gauges("job_incident_timestamp_seconds", "When it last failed or became late before a later run", times)
 }
 
 fn requests(shared: &Shared) -> Vec<Family> {

@@ -254,7 +254,7 @@ impl PartialListing {
         }
         let mut lock = known_of(&shared.locks, name, view.as_ref(), remote, elsewhere.queue(name));
         Conditions::now(&shared.locks).explain(&mut lock, name);
-        let schedule = known.and_then(|known| known.schedule.clone()).map(Box::new);
+        let schedule = runs.zip(known).and_then(|(runs, known)| runs.schedule(known)).map(Box::new);
         Some(LockView { run, attempt, schedule, ..lock })
     }
 }

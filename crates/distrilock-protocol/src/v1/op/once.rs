@@ -201,6 +201,41 @@ pub struct JobSchedule {
     /// may then be missing or out of date.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unreadable: Option<String>,
+    /// The last failed run that a run for another period or key has followed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_failure: Option<JobFailure>,
+    /// The last time that the job was late before a run began.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_gap: Option<JobGap>,
+}
+
+/// A failed run that is not its job's latest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobFailure {
+    /// How many milliseconds ago it ended. If it was cut off, this is when the next run found that.
+    pub age_ms: u64,
+    /// Its exit status, or `None` if it was cut off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub status: Option<u8>,
+    /// The host that it was on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// Its period or key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+}
+
+/// A time in which a job was late, and which a run has ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobGap {
+    /// How many milliseconds ago the job became late.
+    pub age_ms: u64,
+    /// For how many milliseconds it was late.
+    pub lasted_ms: u64,
 }
 
 impl OnceRun {

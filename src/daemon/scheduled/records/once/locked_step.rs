@@ -14,7 +14,8 @@
 //! | `undo`: the work could not be started | set back | key is removed | ended with status 69 |
 //!
 //! The files are written in the order of the columns. If only the stamp gets written, a calendar
-//! run still counts, as a run without a key.
+//! run still counts, as a run without a key. Before all that, a run that replaces a failed or late
+//! one keeps it in the key file (`outgoing_run`).
 //!
 //! Two rules for times keep earlier releases working, which know no keys:
 //!
@@ -58,9 +59,11 @@ impl LockedStep<'_> {
     /// Carries out the step on the name's files. It may be repeated after a failure.
     pub(crate) fn take(&self) -> Result<OnceReply, Fault> {
         let call = self.call;
-        let files = &self.read()?;
+        let mut files = self.read()?;
+        let began_ms = call.began_ms(&files);
+        self.keep_incidents(&mut files, began_ms);
+        let files = &files;
         let counts_at_end = call.request.run.success || call.request.run.join;
-        let began_ms = call.began_ms(files);
         match call.request.step {
             // A `look` does not come here: `session::once` answers it without the lock.
             OnceStep::Look { .. } | OnceStep::Check { .. } => return Ok(self.check(files, began_ms)),
@@ -80,6 +83,22 @@ impl LockedStep<'_> {
             reply.notices = call.notices_at_start(files);
         }
         Ok(reply)
+    }
+
+    /// Writes the name's incidents if this step changes them, and updates `files`. This comes
+    /// first, because the other writes erase the outgoing run. A failure does not stop the job.
+    fn keep_incidents(&self, files: &mut RunFiles, began_ms: i64) {
+        let incidents = self.call.incidents(files, began_ms, self.runner);
+        if incidents == files.keys.incidents || files.are_keys_unread {
+            return;
+        }
+        let key_file = KeyFile { incidents, ..files.keys.clone() };
+        let lock = &self.call.request.lock;
+        match update_keys(self.lock_dir, lock, IfMissing::Create, key_file.clone(), NO_SPARE_BYTES) {
+            Ok(()) => files.keys = key_file,
+            // The later writes go without them, since it may be just these that find no room.
+            Err(cause) => (self.log)(&self.fault(&KEYS)(cause)),
+        }
     }
 
     /// Answers whether the run is due. One that is already served may still move the stamp.

@@ -9,10 +9,12 @@
 //! 2. The first gets the lock, and asks again with `check`. It sends `begin`, works, sends `end`.
 //! 3. The second gets the lock. Its `check` finds today's key served, so its run is skipped.
 //!
-//! `verdict` answers whether the run is due, `served_keys` finds a job's keys in the key file, and
-//! `locked_step` carries out the steps that are taken under the lock. Only that one touches files.
+//! `verdict` answers whether the run is due, `served_keys` finds a job's keys in the key file,
+//! `outgoing_run` says what is kept of the run before, and `locked_step` carries out the steps that
+//! are taken under the lock. Only that one touches files.
 
 pub(crate) mod locked_step;
+mod outgoing_run;
 mod served_keys;
 mod verdict;
 

@@ -38,20 +38,43 @@ async function addKeys(keyed) {
   }
 }
 
-function datedJob({ lock, state: judged, run, attempt }) {
+function datedJob({ lock, state: judged, run, attempt, last_failure: failure, last_gap: gap }) {
   const moment = Date.now();
   const { age_ms: age, host, status, took_ms: took } = attempt ?? run;
   const period = run?.period_ms ?? attempt?.period_ms ?? 0;
   return {
     key: lock, name: shownName(lock), judged, host, status, took, period, isOpen: attempt != null && status == null, began: moment - age,
     holder: firstHolderOf(lock),
+    failure: failure && { ...failure, at: moment - failure.age_ms }, gap: gap && { ...gap, at: moment - gap.age_ms },
     // Without a run that counts, the next one is due at once.
     due: run ? moment - run.age_ms + period : moment - age,
     text: [lock, shownName(lock), host].filter(Boolean).join("\n").toLowerCase(),
   };
 }
 
-/** Whether `distrilock last-run --check` prints the job. */
+/** For how long `distrilock last-run --check` prints a failure or gap that a later run has followed. */
+const INCIDENT_REPORTED_MS = 25 * 3600000;
+const isRecent = (incident) => incident != null && now() - incident.at < INCIDENT_REPORTED_MS;
+
+/** What the list says of those. */
+function recentIncidents({ failure, gap }) {
+  return [isRecent(failure) && "an earlier run failed", isRecent(gap) && "was late"].filter(Boolean).join(", ");
+}
+
+function aboutIncidents({ failure, gap }) {
+  if (!failure && !gap) return [];
+  const weight = (incident) => (isRecent(incident) ? "warn" : "");
+  const rows = [];
+  if (failure) {
+    const how = failure.status == null ? "found cut off" : `status ${failure.status}`;
+    const words = [clock(failure.at), how, failure.key && `for ${failure.key}`, failure.host && `on ${failure.host}`];
+    rows.push(["Failed", words.filter(Boolean).join(", "), weight(failure)]);
+  }
+  if (gap) rows.push(["Late", `${clock(gap.at)}, for ${duration(gap.lasted_ms)}`, weight(gap)]);
+  return part("Earlier", facts(rows));
+}
+
+/** Whether the job makes `distrilock last-run --check` fail. */
 const needsAttention = ({ judged }) => judged !== "ok" && judged !== "running";
 
 /** How the latest run went, as `distrilock last-run` says it: in which order, with which weight, and in words. */
@@ -118,6 +141,7 @@ function aboutJob(job) {
       ["Key", job.onceFor], ["Began", clock(job.began)], ["Went", [run.text, run.more].filter(Boolean).join(" "), run.weight], ["Host", job.host],
       ["Lock", locks.has(job.key) ? leadsTo("held now", "locks", job.key) : null],
     ])),
+    ...aboutIncidents(job),
     ...part("Next run", facts([
       ["Due", job.period ? clock(job.due) : null], ["That is", nextRun(job).text, nextRun(job).weight], ["Period", job.period ? duration(job.period) : null],
     ])),

@@ -63,7 +63,7 @@ const views = {
     label: "Jobs that run only so often", kind: "plain jobs", first: "amount",
     columns: {
       name: ["Job", by((job) => job.name), (job) => [job.name, job.onceFor ? `for ${job.onceFor}` : "", "", "", pauseFlag(job.key)]],
-      who: ["Last run", by((job) => lastRun(job).order), (job) => [lastRun(job).text, lastRun(job).more, "", lastRun(job).weight]],
+      who: ["Last run", by((job) => lastRun(job).order), (job) => [lastRun(job).text, [lastRun(job).more, recentIncidents(job)].filter(Boolean).join("; "), "", lastRun(job).weight]],
       node: ["On host", by((job) => job.host ?? ""), (job) => [job.host]],
       time: ["Began", by((job) => -job.began), (job) => [`${age(job.began)} ago`], true],
       amount: ["Next run", (a, b) => urgency(a) - urgency(b) || a.due - b.due, (job) => [nextRun(job).text, "", "", nextRun(job).weight]],
