@@ -19,6 +19,23 @@ fn ran(daemon: &Daemon, job: &str, run: &Value) {
     assert_eq!(session.request(request)["ok"], true);
 }
 
+/// Gives a job a failure and a gap, and then a run that has followed them.
+fn ran_after_incidents(daemon: &Daemon, job: &str) {
+    let mut session = V1::connect(&daemon.tcp());
+    assert_eq!(session.request(json!({"op": "hello", "host": "web2"}))["ok"], true);
+    session.acquire(job);
+    for (key, age_ms, status) in [("v1", 2 * DAY_MS, 3), ("v2", 0, 0)] {
+        let run = json!({"key": key, "late_after_ms": DAY_MS});
+        let begin = json!({"op": "once", "lock": job, "step": "begin", "age_ms": age_ms, "run": run});
+        let mut end = begin.clone();
+        end["step"] = json!("end");
+        end["status"] = json!(status);
+        end["took_ms"] = json!(1);
+        assert_eq!(session.request(begin)["ok"], true);
+        assert_eq!(session.request(end)["ok"], true);
+    }
+}
+
 /// Jobs ran through one daemon of the directory, and another one tells of them, page by page. The
 /// marks of services that hold a lock are no jobs.
 #[test]
@@ -27,6 +44,7 @@ fn jobs_of_a_directory() {
     ran(&daemon, "nightly", &json!({"age_ms": DAY_MS / 2, "period_ms": DAY_MS}));
     ran(&daemon, "weekly", &json!({"age_ms": DAY_MS, "period_ms": 7 * DAY_MS, "status": 3, "took_ms": 5000}));
     ran(&daemon, "service", &json!({"age_ms": 1000}));
+    ran_after_incidents(&daemon, "worrying");
     let other = Daemon::setup().directory(daemon.directory()).start();
     let names = |path: &str| {
         let page = object(&other, path);
@@ -34,14 +52,15 @@ fn jobs_of_a_directory() {
         let jobs = page["jobs"].as_array().expect("a list").iter();
         jobs.map(|job| job["lock"].as_str().expect("a name").to_owned()).collect::<Vec<_>>()
     };
-    assert_eq!(names("/api/v1/jobs"), ["nightly", "weekly"]);
-    assert_eq!(names("/api/v1/jobs?after=nightly"), ["weekly"]);
+    assert_eq!(names("/api/v1/jobs"), ["nightly", "weekly", "worrying"]);
+    assert_eq!(names("/api/v1/jobs?after=nightly"), ["weekly", "worrying"]);
     assert_eq!(get(&other, "/api/v1/jobs?after=a/b").status, 400);
     let jobs = &object(&other, "/api/v1/jobs")["jobs"];
     let age_ms = jobs[0]["run"]["age_ms"].as_u64().expect("a number");
     assert!((DAY_MS / 2..DAY_MS).contains(&age_ms) && jobs[0]["run"]["period_ms"] == DAY_MS, "{jobs}");
     let attempt = ["host", "took_ms", "status"].map(|member| &jobs[1]["attempt"][member]);
     assert_eq!(attempt, [&json!("web2"), &json!(5000), &json!(3)]);
+    assert_eq!((&jobs[2]["state"], &jobs[2]["last_failure"]["key"]), (&json!("ok"), &json!("v1")));
 
     let documented = table("### `/api/v1/jobs`");
     let mut found = BTreeSet::new();
