@@ -1,6 +1,8 @@
 //! A failure or a lost run is still reported after the next run has begun. tests/scheduled plays
 //! whole weeks of that.
 
+use std::time::UNIX_EPOCH;
+
 use distrilock_testing::{Daemon, V1};
 use serde_json::{Value, json};
 
@@ -41,7 +43,9 @@ fn all_views_show_an_earlier_failure() {
     assert_eq!((&job["state"], &job["schedule"]["last_failure"]["status"]), (&json!("ok"), &json!(1)));
     let metrics = metrics_beside(&daemon);
     assert_eq!(state_of(&metrics, "job"), Some("ok"));
-    assert!(metrics.contains("distrilock_job_incident_timestamp_seconds{lock=\"job\",kind=\"failure\"}"));
+    let series = "distrilock_job_incident_timestamp_seconds{lock=\"job\",kind=\"failure\"} ";
+    let failed_s: f64 = metrics.lines().find_map(|line| line.strip_prefix(series)).unwrap().parse().unwrap();
+    assert!((UNIX_EPOCH.elapsed().unwrap().as_secs_f64() - failed_s).abs() < 3600.0, "{failed_s}");
 
     output(&daemon, "last-run --forget job");
     output(&daemon, "run --once-for v3 job true");

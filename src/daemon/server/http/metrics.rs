@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use distrilock_engine::time::Moment;
 use hyper::StatusCode;
@@ -313,6 +313,7 @@ async fn jobs(site: &Site, health: &Health) -> Vec<Family> {
 }
 
 fn job_incidents(jobs: &[(&LockName, JudgedJob)]) -> Family {
+    let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let mut times = Vec::new();
     for (index, (lock, job)) in jobs.iter().enumerate() {
         let failure = job.last_failure.as_ref().map(|failure| ("failure", failure.age_ms));
@@ -320,7 +321,7 @@ fn job_incidents(jobs: &[(&LockName, JudgedJob)]) -> Family {
         for (kind, age_ms) in failure.into_iter().chain(gap) {
             // An alert rests on a recent one, so the limit must not cut it.
             if index < METRIC_JOBS_MAX || age_ms < INCIDENT_REPORTED_MS {
-                let at = Duration::from_millis(now_ms().saturating_sub(age_ms));
+                let at = since_1970.saturating_sub(Duration::from_millis(age_ms));
                 times.push((vec![("lock", lock.to_string()), ("kind", kind.to_owned())], at.as_secs_f64()));
             }
         }
