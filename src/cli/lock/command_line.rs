@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use clap::CommandFactory;
 
 use crate::cli::options::{AcquireOptions, CommandLine, Verb, with_pool_as_name};
-use crate::cli::process::process_list::HOLDER_SUBCOMMAND;
+use crate::cli::process::inner::HOLDER_SUBCOMMAND;
 use distrilock_client::LockName;
 
 /// Parses the contents of /proc/PID/cmdline, of a command or of its holder. Relative paths start in

@@ -4,7 +4,6 @@
 //! the stopped parent does not read. The parent queues again when it is continued.
 
 use std::convert::Infallible;
-use std::ffi::OsString;
 use std::future::pending;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -17,13 +16,10 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{Shutdown, shutdown};
 use nix::unistd::Pid;
 
-use crate::cli::process::exec::own_command;
+use crate::cli::process::inner::InnerProcess;
 use crate::cli::process::process_list::is_parent_stopped;
 use crate::cli::process::signals::die_with;
 use crate::cli::status;
-
-/// The first argument that makes a process of our program the monitor. Users do not type it.
-pub(crate) const SUBCOMMAND: &str = "wait:monitor";
 
 /// A lock that is granted sooner costs no process.
 const START_AFTER: Duration = Duration::from_millis(50);
@@ -55,8 +51,8 @@ pub(super) async fn unless_stopped<T>(connection: OwnedFd, wait: impl Future<Out
 /// Starts the monitor. It has a process group of its own, since `kill -STOP %1` stops the whole
 /// job.
 fn spawn(connection: OwnedFd) -> io::Result<Child> {
-    let mut command = own_command(SUBCOMMAND);
-    command.arg(Pid::this().to_string()).process_group(0);
+    let mut command = InnerProcess::StopMonitor { parent: Pid::this() }.command();
+    command.process_group(0);
     command.stdin(connection).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()
 }
 
@@ -81,8 +77,8 @@ impl Drop for Monitor {
 }
 
 /// The monitor. Its input is the connection.
-pub(crate) fn main(arguments: &[OsString]) -> u8 {
-    if !arguments.first().is_some_and(die_with) {
+pub(crate) fn main(parent: Pid) -> u8 {
+    if !die_with(parent) {
         return status::SYSTEM;
     }
     let connection = io::stdin();

@@ -24,17 +24,7 @@ use crate::cli::error::CommandError;
 use crate::cli::status;
 use crate::cli::text::{output, stderr};
 
-/// The program that this process runs, even if its file was moved or replaced.
-pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
-
 const STREAMS_MAX: RawFd = 2;
-
-/// This program, as the inner process that `subcommand` names.
-pub(crate) fn own_command(subcommand: &str) -> Command {
-    let mut command = Command::new(OWN_PROGRAM);
-    command.arg0("distrilock").arg(subcommand);
-    command
-}
 
 /// Leaves a descriptor open in the programs that this process starts or becomes.
 pub(crate) fn make_inheritable(descriptor: impl AsFd) -> Result<(), Errno> {

@@ -6,6 +6,7 @@ pub(super) mod descendants;
 pub(super) mod descriptor_passing;
 pub(super) mod exec;
 pub(super) mod given_signals;
+pub(super) mod inner;
 pub(super) mod local_socket;
 mod proc_files;
 pub(super) mod process_list;

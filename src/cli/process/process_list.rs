@@ -27,9 +27,6 @@ pub(crate) const GUARD_NAME: &str = "lock-guard";
 /// What the process table calls a detached holder of `lock`, for the same reason.
 pub(crate) const HOLDER_NAME: &str = "lock-holder";
 
-/// The first argument that makes a process of our program that holder. Users do not type it.
-pub(crate) const HOLDER_SUBCOMMAND: &str = "lock:holder";
-
 /// More processes than start in a hundredth of a second, and half of the kernel's usual `pid_max`.
 const BIRTHS_PER_TICK_MAX: u32 = 16_384;
 

@@ -2,7 +2,6 @@
 //! is needed, and programs that are started later can get every signal as the user left it (see
 //! `given_signals`). Only [`catch_child_ends`] installs a handler.
 
-use std::ffi::OsString;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 
@@ -99,8 +98,8 @@ pub(crate) async fn receive(signals: &AsyncFd<SignalReader>) -> io::Result<Recei
 /// Asks the kernel to kill this process when its parent dies. `parent` is the PID that the parent
 /// has passed as an argument. Returns false if the request fails, or if that parent is already
 /// gone.
-pub(crate) fn die_with(parent: &OsString) -> bool {
-    set_pdeathsig(Signal::SIGKILL).is_ok() && *parent == *getppid().to_string()
+pub(crate) fn die_with(parent: Pid) -> bool {
+    set_pdeathsig(Signal::SIGKILL).is_ok() && parent == getppid()
 }
 
 /// Lets a blocked signal have its effect on this process, which may be to stop or to end it, and

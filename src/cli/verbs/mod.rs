@@ -34,16 +34,43 @@ pub(super) mod who_member;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use super::lock::cleared_environment;
 use super::lock::connect::ask;
+use super::lock::{cleared_environment, stop_monitor};
 use super::options::invocation::DISTRILOCK;
 use super::options::{CommandLine, Verb};
+use super::process::inner::{InnerProcess, ParseError};
 use super::status;
 use super::text::{output, warnings};
 
 /// Does the work of one of a verb's inner processes if this is one, and returns its exit status.
 pub(super) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
-    run::run_as_helper(arguments).or_else(|| lock::run_as_helper(arguments))
+    let status = match InnerProcess::parse(arguments.get(1..)?) {
+        Ok(process) => run_inner(process),
+        Err(ParseError::InvalidArguments) => None,
+        Err(ParseError::NotInner) => return None,
+    };
+    if status.is_some() {
+        return status;
+    }
+    let verb = if arguments.get(1)?.to_str()?.starts_with("lock:") { "lock" } else { "run" };
+    output::message(&format!("this command line is internal to distrilock {verb}, and not for people"));
+    Some(status::USAGE)
+}
+
+/// Returns the exit status, or `None` if the process finds its arguments invalid.
+fn run_inner(process: InnerProcess<'_>) -> Option<u8> {
+    match process {
+        InnerProcess::Detach { step, line } => Some(run::main_of_detach(step, line)),
+        InnerProcess::Relay { step, line } => Some(run::main_of_relay(step, line)),
+        InnerProcess::Launcher { step, line } => Some(run::main_of_launcher(step, line)),
+        InnerProcess::Guard { guard, line } => run::main_of_guard(guard, line),
+        InnerProcess::ExecShim { shim, words } => run::main_of_exec_shim(shim, words),
+        InnerProcess::RunWitness { guard, signal } => Some(run::main_of_witness(guard, signal)),
+        InnerProcess::StopMonitor { parent } => Some(stop_monitor::main(parent)),
+        InnerProcess::Holder { line } => lock::main_of_holder(line),
+        InnerProcess::CleanupHolder { json } => lock::main_of_cleanup_holder(json),
+        InnerProcess::LockWitness { parent } => Some(lock::main_of_witness(parent)),
+    }
 }
 
 /// Whether the verb must find out if it is nested in a `distrilock run`, even if the variables that

@@ -10,7 +10,6 @@
 //! Over TLS or WebSocket it cannot say `bye` either. If such a connection goes through a proxy, the
 //! daemon takes its end for a break, and a lock delay follows.
 
-use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, PipeReader, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, RawFd};
@@ -33,14 +32,12 @@ use crate::cli::lock::connect::block_on;
 use crate::cli::options::LockOptions;
 use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::values::OnLost;
-use crate::cli::process::exec::{make_inheritable, own_command, take_inherited};
+use crate::cli::process::exec::{make_inheritable, take_inherited};
+use crate::cli::process::inner::InnerProcess;
 use crate::cli::status;
 use crate::cli::text::output;
 use distrilock_client::Server;
 use distrilock_client::readiness::watched;
-
-/// The first argument that makes a process of our program this holder. Users do not type it.
-pub(super) const SUBCOMMAND: &str = "lock:heir";
 
 /// How long the holder may take to start. Nobody watches the connection meanwhile.
 const START_TIME_MAX: Duration = Duration::from_secs(5);
@@ -89,7 +86,8 @@ pub(super) fn start(lock: &AcquiredLock, options: &LockOptions) -> io::Result<()
         ready: ready_end.as_raw_fd(),
     };
     let connection = client.connection().try_clone_to_owned()?;
-    let mut holder = own_command(SUBCOMMAND).arg(serde_json::to_string(&args)?).stdin(connection).spawn()?;
+    let json = serde_json::to_string(&args)?;
+    let mut holder = InnerProcess::CleanupHolder { json: &json }.command().stdin(connection).spawn()?;
     drop(ready_end);
     let started = wait_until_ready(ready);
     if started.is_err() {
@@ -123,8 +121,8 @@ fn wait_until_ready(mut ready: PipeReader) -> io::Result<()> {
 }
 
 /// Runs the holder. Its input is the connection. Returns `None` for invalid arguments.
-pub(super) fn main(arguments: &[OsString]) -> Option<u8> {
-    let args: HolderArgs = serde_json::from_str(arguments.first()?.to_str()?).ok()?;
+pub(crate) fn main(json: &str) -> Option<u8> {
+    let args: HolderArgs = serde_json::from_str(json).ok()?;
     let _ = set_name(c"lock-holder");
     let status = block_on(keep(&args)).unwrap_or_else(|error| output::report(&error, status::BUSY));
     if args.says_bye && status == status::DONE {

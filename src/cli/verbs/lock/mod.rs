@@ -40,9 +40,10 @@ use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::values::OnLost;
 use crate::cli::options::{LockOptions, ServerOptions};
 use crate::cli::process::exec::{close_inherited, open_descriptors};
-use crate::cli::process::process_list::HOLDER_SUBCOMMAND;
 use crate::cli::status;
 use crate::cli::text::output::{self, escaped};
+pub(super) use cleanup_holder::main as main_of_cleanup_holder;
+pub(super) use detached::holder::main as main_of_holder;
 pub(super) use detached::verify_descriptor;
 use distrilock_client::{Client, LostError, RequestError};
 use end_signals::EndSignals;
@@ -50,21 +51,7 @@ use events::{Event, Events};
 use hold_end::{GivenProcess, HoldEnd, OutputWatch, is_file_or_null, why_input_ends_at_once};
 use outcome::{print, report, time_to_stop};
 use stuck_wait::StuckWait;
-
-/// If the arguments are those of a process that `lock` starts internally (a holder or the witness),
-/// runs that and returns its exit status. Returns `None` for any other command line.
-pub(super) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
-    let status = match arguments.get(1)?.to_str()? {
-        cleanup_holder::SUBCOMMAND => cleanup_holder::main(&arguments[2..]),
-        stuck_wait::SUBCOMMAND => stuck_wait::witness(&arguments[2..]),
-        HOLDER_SUBCOMMAND => detached::holder::main(&arguments[2..]),
-        _ => return None,
-    };
-    status.or_else(|| {
-        output::message("this command line is internal to distrilock lock, and not for people");
-        Some(status::USAGE)
-    })
-}
+pub(super) use stuck_wait::witness as main_of_witness;
 
 /// Runs the form of `lock` that the options select: one of `detached`, or else [`hold`].
 /// `arguments` are those of the whole command.

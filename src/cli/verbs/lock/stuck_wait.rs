@@ -7,7 +7,6 @@
 //! witness, which exits at such a signal. The kernel then says whether the script waits for a
 //! child, or sleeps for another reason.
 
-use std::ffi::OsString;
 use std::future::pending;
 use std::os::fd::OwnedFd;
 use std::process::{Child, Stdio};
@@ -19,14 +18,11 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::time::sleep;
 
 use crate::cli::process::awaiting::is_wait_for_children;
-use crate::cli::process::exec::own_command;
+use crate::cli::process::inner::InnerProcess;
 use crate::cli::process::process_list::ProcessHandle;
 use crate::cli::process::signals::die_with;
 use crate::cli::status;
 use distrilock_client::Client;
-
-/// The first argument that makes a process of our program the witness. Users do not type it.
-pub(super) const SUBCOMMAND: &str = "lock:witness";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -68,8 +64,8 @@ impl Watch {
         let shell = ProcessHandle::this()?.parent()?;
         let (witness_output, witness_end) = std::io::pipe().ok()?;
         let witness_output = Receiver::from_owned_fd(OwnedFd::from(witness_output)).ok()?;
-        let mut command = own_command(SUBCOMMAND);
-        command.arg(Pid::this().to_string()).stdin(Stdio::null()).stdout(witness_end).stderr(Stdio::null());
+        let mut command = InnerProcess::LockWitness { parent: Pid::this() }.command();
+        command.stdin(Stdio::null()).stdout(witness_end).stderr(Stdio::null());
         Some(Self { shell, witness: command.spawn().ok()?, witness_output })
     }
 }
@@ -119,10 +115,10 @@ fn has_only_locks(shell: ProcessHandle) -> bool {
 }
 
 /// The witness. It ends at the first signal that would have ended a hold.
-pub(super) fn witness(arguments: &[OsString]) -> Option<u8> {
+pub(crate) fn witness(parent: Pid) -> u8 {
     let signals: SigSet = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].into_iter().collect();
-    if die_with(arguments.first()?) && signals.thread_block().is_ok() {
+    if die_with(parent) && signals.thread_block().is_ok() {
         let _ = signals.wait();
     }
-    Some(status::DONE)
+    status::DONE
 }

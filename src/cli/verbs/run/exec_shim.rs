@@ -11,15 +11,10 @@ use std::io::{self, Read, Write};
 use std::os::fd::RawFd;
 use std::process::Command;
 
-use nix::unistd::Pid;
-
-use crate::cli::process::exec::{become_program, own_command, report_not_run, take_inherited};
-use crate::cli::process::given_signals::GivenSignals;
+use crate::cli::process::exec::{become_program, report_not_run, take_inherited};
+use crate::cli::process::inner::ShimArguments;
 use crate::cli::process::signals::die_with;
 use crate::cli::status;
-
-/// The first argument that makes a process of our program an exec shim. Users do not type it.
-pub(super) const SUBCOMMAND: &str = "run:start";
 
 /// What the shim writes when it only waits for the gate.
 const READY: u8 = b'r';
@@ -27,26 +22,15 @@ const READY: u8 = b'r';
 /// What it writes next if it cannot become CMD. An exit status could be CMD's own.
 pub(super) const FAILED: u8 = b'f';
 
-/// The command line of a shim, up to CMD's words. It inherits the ends of two pipes: it writes its
-/// progress to `ready`, and becomes CMD when the other end of `gate` is closed.
-pub(super) fn command(given_signals: GivenSignals, [ready, gate]: [RawFd; 2]) -> Command {
-    let mut command = own_command(SUBCOMMAND);
-    command.arg(given_signals.to_text());
-    command.args([ready, gate, Pid::this().as_raw()].map(|number| number.to_string()));
-    command
-}
-
 /// Becomes CMD. Returns the exit status if that fails, and `None` for invalid arguments.
-pub(super) fn main(arguments: &[OsString]) -> Option<u8> {
-    let [given_signals, ready, gate, guard, program, rest @ ..] = arguments else { return None };
-    let given_signals = GivenSignals::from_text(given_signals.to_str()?)?;
+pub(crate) fn main(shim: ShimArguments, words: &[OsString]) -> Option<u8> {
+    let ShimArguments { given_signals, ready, gate, guard } = shim;
+    let (program, rest) = words.split_first()?;
     // CMD must not outlive the guard, which alone knows whether the lock is held. The kernel drops
     // this request if CMD is set-user-ID or changes its user (PR_SET_PDEATHSIG in prctl(2)).
     if !die_with(guard) {
         return Some(status::SYSTEM);
     }
-    let ready = ready.to_str()?.parse().ok()?;
-    let gate = gate.to_str()?.parse().ok()?;
     let Ok(mut progress) = take_inherited(ready, File::options().write(true)) else { return Some(status::SYSTEM) };
     let status = match progress.write_all(&[READY]).and_then(|()| wait_for_end_of(gate)) {
         Ok(()) => report_not_run(program, &become_program(Command::new(program).args(rest), given_signals)),

@@ -47,7 +47,7 @@ use std::time::Duration;
 
 use nix::sys::prctl::{set_child_subreaper, set_name};
 use nix::sys::signal::Signal;
-use nix::unistd::{Pid, chdir};
+use nix::unistd::chdir;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::children::{self, Ending};
@@ -76,39 +76,37 @@ use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::{CommandLine, Verb};
 use crate::cli::process::exec::{close_inherited, open_descriptors};
 use crate::cli::process::given_signals::GivenSignals;
+use crate::cli::process::inner::GuardArguments;
 use crate::cli::process::process_list::is_parent_stopped;
 use crate::cli::status;
 use crate::cli::text::output;
 use distrilock_client::job::HoldsUntil;
 use distrilock_client::{Client, Standing};
 
-/// The first argument that makes a process of our program a guard. Users do not type it.
-pub(super) const SUBCOMMAND: &str = "run:guard";
-
 /// How long the launcher may take to answer before /proc is asked whether it is stopped.
 const ANSWER_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs the guard, and returns its exit status, or `None` for invalid arguments.
-pub(super) fn main(arguments: &[OsString]) -> Option<u8> {
-    let arguments = GuardArguments::parse(arguments)?;
-    output::be_quiet(arguments.line.quiet);
-    DISTRILOCK.set_options(arguments.line.servers.typed());
-    match run_to_end(&arguments) {
+pub(crate) fn main(arguments: GuardArguments, line: &[OsString]) -> Option<u8> {
+    let line = CommandLine::parse_run_first(&[&[OsString::from("distrilock")], line].concat()).ok()?;
+    output::be_quiet(line.quiet);
+    DISTRILOCK.set_options(line.servers.typed());
+    match run_to_end(arguments, &line) {
         Ok(()) => Some(status::DONE),
         Err(error) => Some(output::report(&error, status::BUSY)),
     }
 }
 
-fn run_to_end(arguments: &GuardArguments) -> Result<(), CommandError> {
+fn run_to_end(arguments: GuardArguments, line: &CommandLine) -> Result<(), CommandError> {
     // All descriptors that do not lead to the launcher are the user's, and so CMD's.
     let mut inherited = open_descriptors().map_err(CommandError::system("guard the command"))?;
     inherited.retain(|descriptor| !arguments.descriptors.contains(descriptor));
-    block_on(async { guard(arguments, &inherited).await.map_err(CommandError::system("guard the command")) })
+    block_on(async { guard(arguments, line, &inherited).await.map_err(CommandError::system("guard the command")) })
 }
 
-async fn guard(arguments: &GuardArguments, inherited: &[RawFd]) -> io::Result<()> {
-    let GuardArguments { descriptors: [reports, signals, copy_sender], given_signals, launcher, start_delay, ref line } =
-        *arguments;
+async fn guard(arguments: GuardArguments, line: &CommandLine, inherited: &[RawFd]) -> io::Result<()> {
+    let GuardArguments { descriptors: [reports, signals, copy_sender], given_signals, launcher, start_delay } =
+        arguments;
     // Under this name, `killall distrilock` misses the guard, which then ends the job. `pkill -f`
     // matches argv[0], which the launcher has set to the same name.
     let _ = set_name(c"lock-guard");
@@ -134,31 +132,6 @@ async fn guard(arguments: &GuardArguments, inherited: &[RawFd]) -> io::Result<()
         let _ = guard.link.report(Ending::Status(status::SYSTEM), GuardAfterwards::Ends);
     }
     ended
-}
-
-struct GuardArguments {
-    /// The pipe for the report, the pipe for signals, and the socket for a copy of the connection.
-    descriptors: [RawFd; 3],
-    given_signals: GivenSignals,
-    launcher: Pid,
-    start_delay: Duration,
-    line: CommandLine,
-}
-
-impl GuardArguments {
-    fn parse(arguments: &[OsString]) -> Option<Self> {
-        let [reports, signals, copy_sender, given_signals, launcher, start_delay_s, rest @ ..] = arguments else {
-            return None;
-        };
-        let number = |text: &OsString| text.to_str()?.parse::<i32>().ok();
-        Some(Self {
-            descriptors: [number(reports)?, number(signals)?, number(copy_sender)?],
-            given_signals: GivenSignals::from_text(given_signals.to_str()?)?,
-            launcher: Pid::from_raw(number(launcher)?),
-            start_delay: Duration::from_secs(start_delay_s.to_str()?.parse().ok()?),
-            line: CommandLine::parse_run_first(&[&[OsString::from("distrilock")], rest].concat()).ok()?,
-        })
-    }
 }
 
 enum NotStarted {

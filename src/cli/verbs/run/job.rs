@@ -37,6 +37,7 @@ use crate::cli::lock::environment::LockEnvironment;
 use crate::cli::process::descendants::{Descendant, descendants};
 use crate::cli::process::exec::make_inheritable;
 use crate::cli::process::given_signals::GivenSignals;
+use crate::cli::process::inner::{InnerProcess, ShimArguments};
 use crate::cli::process::signals::catch_child_ends;
 
 /// The job that the user's shell knows: the launcher, and the process group that it is in.
@@ -109,8 +110,14 @@ impl Job {
         let ready = Receiver::from_owned_fd(ready.into())?;
         make_inheritable(&ready_end)?;
         make_inheritable(&gate_end)?;
-        let mut command = exec_shim::command(given_signals, [ready_end.as_raw_fd(), gate_end.as_raw_fd()]);
-        environment.apply(command.args(&plan.words).process_group(0));
+        let shim = ShimArguments {
+            given_signals,
+            ready: ready_end.as_raw_fd(),
+            gate: gate_end.as_raw_fd(),
+            guard: Pid::this(),
+        };
+        let mut command = InnerProcess::ExecShim { shim, words: &plan.words }.command();
+        environment.apply(command.process_group(0));
         if plan.options.no_stdin {
             command.stdin(Stdio::null());
         }

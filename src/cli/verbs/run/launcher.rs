@@ -33,7 +33,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -46,24 +46,22 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getppid, getsid, pipe2};
 
 use super::children::{self, ChildEvent, Ending};
+use super::connection_copy;
 use super::process_tree::{KillAll, SURVIVOR_INTERVAL};
 use super::report::{GuardAfterwards, Report};
 use super::signal_forwarding::{CATCH_UP, EchoTime};
-use super::step_link::{StepArguments, StepLink};
+use super::step_link::StepLink;
 use super::terminal::Terminal;
-use super::{connection_copy, guard};
 use crate::cli::error::{CommandError, VerbError};
 use crate::cli::process::descendants::{Descendant, descendants};
-use crate::cli::process::exec::{OWN_PROGRAM, check_descriptors, make_inheritable};
+use crate::cli::process::exec::{check_descriptors, make_inheritable};
 use crate::cli::process::given_signals::GivenSignals;
+use crate::cli::process::inner::{GuardArguments, InnerProcess, StepArguments};
 use crate::cli::process::process_list::{self, GUARD_NAME};
 use crate::cli::process::signals::{ReceivedSignal, SignalReader, raise_unblocked};
 use crate::cli::status;
 use crate::cli::text::output;
 use distrilock_client::job;
-
-/// The first argument of the launcher of `run --ci`. Users do not type it.
-pub(super) const SUBCOMMAND: &str = "run:launcher";
 
 /// The descriptors that the guard needs while it starts CMD and scans /proc, with some to
 /// spare. It inherits those that this process has.
@@ -94,14 +92,13 @@ pub(super) fn main(arguments: &[OsString]) -> Result<ExitCode, CommandError> {
     Ok(end_as(report.ending))
 }
 
-/// The launcher of `run --ci`. Returns its exit status, or `None` for invalid arguments.
-pub(super) fn detached(arguments: &[OsString]) -> Option<u8> {
-    let (step, arguments) = StepArguments::parse(arguments)?;
+/// The launcher of `run --ci`. Returns its exit status.
+pub(crate) fn detached(step: StepArguments, arguments: &[OsString]) -> u8 {
     let _ = set_name(c"lock-launcher");
     let ended = run_guard(arguments, None, Some(step));
     match ended {
-        Ok((_, report)) => Some(report.ending.status()),
-        Err(error) => Some(output::report(&error, status::BUSY)),
+        Ok((_, report)) => report.ending.status(),
+        Err(error) => output::report(&error, status::BUSY),
     }
 }
 
@@ -447,14 +444,15 @@ impl Launcher {
 /// above all. The guard inherits its ends of the two pipes and of the socket.
 fn start_guard(arguments: &[OsString], ends: &[OwnedFd; 3], start_delay: Duration) -> io::Result<Pid> {
     ends.iter().try_for_each(make_inheritable)?;
-    let child = Command::new(OWN_PROGRAM)
+    let guard = GuardArguments {
+        descriptors: ends.each_ref().map(AsRawFd::as_raw_fd),
+        given_signals: GivenSignals::of_this_process(),
+        launcher: Pid::this(),
+        start_delay,
+    };
+    let child = InnerProcess::Guard { guard, line: arguments }
+        .command()
         .arg0(GUARD_NAME)
-        .arg(guard::SUBCOMMAND)
-        .args(ends.iter().map(|end| end.as_raw_fd().to_string()))
-        .arg(GivenSignals::of_this_process().to_text())
-        .arg(Pid::this().to_string())
-        .arg(start_delay.as_secs().to_string())
-        .args(arguments)
         .envs(job::as_stand_in().map(|runs| (job::VARIABLE, runs)))
         .process_group(0)
         .spawn()?;

@@ -73,33 +73,19 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use crate::base::host::host_name;
-use crate::cli::lock::{nesting, stop_monitor};
+use crate::cli::lock::nesting;
 use crate::cli::options::hosts::{entries, is_listed, never_matching};
 use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::{RunOptions, ServerOptions};
 use crate::cli::status;
 use crate::cli::text::output;
 use crate::pool_rules::host_list::{Host, HostMatch, ONLY_THE_DOMAIN_DIFFERS};
+pub(super) use ci::relay::{detach as main_of_detach, main as main_of_relay};
+pub(super) use exec_shim::main as main_of_exec_shim;
+pub(super) use guard::main as main_of_guard;
+pub(super) use launcher::detached as main_of_launcher;
 use plan::RunPlan;
-
-/// Does the work of one of the inner processes if this is one, and returns its exit status. Of
-/// these, `stop_monitor` serves `lock` and `hold` too.
-pub(in crate::cli) fn run_as_helper(arguments: &[OsString]) -> Option<u8> {
-    let status = match arguments.get(1)?.to_str()? {
-        ci::relay::DETACH_SUBCOMMAND => ci::relay::detach(&arguments[2..]),
-        ci::relay::SUBCOMMAND => ci::relay::main(&arguments[2..]),
-        launcher::SUBCOMMAND => launcher::detached(&arguments[2..]),
-        exec_shim::SUBCOMMAND => exec_shim::main(&arguments[2..]),
-        guard::SUBCOMMAND => guard::main(&arguments[2..]),
-        stop_monitor::SUBCOMMAND => Some(stop_monitor::main(&arguments[2..])),
-        witness::SUBCOMMAND => Some(witness::main(&arguments[2..])),
-        _ => return None,
-    };
-    status.or_else(|| {
-        output::message("this command line is internal to distrilock run, and not for people");
-        Some(status::USAGE)
-    })
-}
+pub(super) use witness::main as main_of_witness;
 
 /// Runs CMD under a lock. `arguments` are those of the whole command; the guard parses them again.
 /// If it `elects`, CMD runs whenever the lock can be acquired, until a signal ends that.

@@ -11,25 +11,19 @@
 use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use nix::sys::prctl::set_name;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{Pid, pause};
 
 use super::children::{self, Ending};
-use crate::cli::process::exec::OWN_PROGRAM;
+use crate::cli::process::inner::InnerProcess;
 use crate::cli::process::signals::die_with;
 use crate::cli::status;
 
-/// The first argument that makes a process of our program a witness. Users do not type it.
-pub(super) const SUBCOMMAND: &str = "run:witness";
-
-/// Waits for a signal, or for the end of the guard. The arguments are the guard's number and the
-/// signal.
-pub(super) fn main(arguments: &[std::ffi::OsString]) -> u8 {
-    let [guard, signal] = arguments else { return status::USAGE };
-    let Some(signal) = signal.to_str().and_then(|name| name.parse().ok()) else { return status::USAGE };
+/// Waits for a signal, or for the end of the guard.
+pub(crate) fn main(guard: Pid, signal: Signal) -> u8 {
     let _ = set_name(name_for(signal));
     let mut others = SigSet::all();
     others.remove(signal);
@@ -56,9 +50,8 @@ impl Witness {
     }
 
     fn start_for(signal: Signal, group: Pid) -> Option<Self> {
-        let mut command = Command::new(OWN_PROGRAM);
+        let mut command = InnerProcess::RunWitness { guard: Pid::this(), signal }.command();
         command.arg0(OsStr::from_bytes(name_for(signal).to_bytes()));
-        command.arg(SUBCOMMAND).arg(Pid::this().to_string()).arg(signal.as_str());
         command.process_group(group.as_raw());
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()?;
         Some(Self(Pid::from_raw(child.id().cast_signed())))

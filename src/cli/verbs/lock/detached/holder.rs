@@ -41,7 +41,7 @@ use distrilock_client::job::HoldsUntil;
 use distrilock_client::readiness::watched;
 
 /// Runs the holder, and returns its exit status, or `None` for invalid arguments.
-pub(in crate::cli::verbs::lock) fn main(arguments: &[OsString]) -> Option<u8> {
+pub(crate) fn main(arguments: &[OsString]) -> Option<u8> {
     let line = CommandLine::parse_run_first(&[&[OsString::from("distrilock")], arguments].concat()).ok()?;
     let mut options = match line.verb {
         Verb::Lock(options) => options,

@@ -29,14 +29,13 @@ use std::io::{self, Read};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::process::Command;
 
 use super::outcome::report;
 use crate::cli::error::CommandError;
 use crate::cli::options::{LockOptions, ServerOptions};
 use crate::cli::process::descriptor_passing;
-use crate::cli::process::exec::OWN_PROGRAM;
-use crate::cli::process::process_list::{HOLDER_NAME, HOLDER_SUBCOMMAND};
+use crate::cli::process::inner::InnerProcess;
+use crate::cli::process::process_list::HOLDER_NAME;
 use crate::cli::status;
 pub(in crate::cli::verbs) use descriptor::verify::verify as verify_descriptor;
 use error::HolderError;
@@ -56,8 +55,8 @@ pub(super) fn lock(options: &LockOptions, arguments: &[OsString]) -> Result<u8, 
             // The 0 is the byte that carries the descriptor. The holder ignores it.
             descriptor_passing::send(link.as_raw_fd(), number, 0)?;
         }
-        let mut command = Command::new(OWN_PROGRAM);
-        command.arg0(HOLDER_NAME).arg(HOLDER_SUBCOMMAND).args(arguments).stdin(OwnedFd::from(holders_end));
+        let mut command = InnerProcess::Holder { line: arguments }.command();
+        command.arg0(HOLDER_NAME).stdin(OwnedFd::from(holders_end));
         io::Result::Ok((link, command.spawn()?))
     };
     let (mut link, mut holder) = start().map_err(CommandError::system("start the process that holds the lock"))?;

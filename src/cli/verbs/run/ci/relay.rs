@@ -16,44 +16,39 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::stream::{PIPE_BYTES_MAX, Stream, is_same_file};
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::block_on;
-use crate::cli::process::exec::{close_inherited, open_descriptors, own_command, take_inherited};
+use crate::cli::process::exec::{close_inherited, open_descriptors, take_inherited};
 use crate::cli::process::given_signals::GivenSignals;
+use crate::cli::process::inner::{InnerProcess, StepArguments};
 use crate::cli::process::signals::SignalReader;
 use crate::cli::status;
 use crate::cli::text::output;
 use crate::cli::verbs::run::children::{self, ChildEvent};
-use crate::cli::verbs::run::launcher::{self, readable};
+use crate::cli::verbs::run::launcher::readable;
 use crate::cli::verbs::run::no_fork::empty_stdin;
-use crate::cli::verbs::run::step_link::{ENDED, StepArguments, TerminalUse};
-
-/// The first argument of the process between step and relay. Users do not type it.
-pub(crate) const DETACH_SUBCOMMAND: &str = "run:detach";
-
-pub(crate) const SUBCOMMAND: &str = "run:relay";
+use crate::cli::verbs::run::step_link::ENDED;
 
 /// How often the size of a terminal is copied. SIGWINCH does not reach the relay's session.
 const SIZE_INTERVAL_MS: u16 = 500;
 
 /// Starts the relay as an orphan: Jenkins signals all descendants of a step. Returns the exit
-/// status, or `None` for invalid arguments.
-pub(crate) fn detach(arguments: &[OsString]) -> Option<u8> {
-    StepArguments::parse(arguments)?;
-    Some(exit_status(block_on(async {
+/// status.
+pub(crate) fn detach(step: StepArguments, line: &[OsString]) -> u8 {
+    exit_status(block_on(async {
         let given = GivenSignals::of_this_process();
         // The runner may have left signals ignored, and a shell script cannot catch those. So give
         // each a handler: execve(2) resets a signal that has one to its default.
         for ignored in Signal::iterator().filter(|one| given.is_ignored(*one)) {
             let _ = signal(SignalKind::from_raw(ignored as i32));
         }
-        given.spawn(own_command(SUBCOMMAND).args(arguments)).map(drop).map_err(CommandError::system("detach the run"))
-    })))
+        let mut command = InnerProcess::Relay { step, line }.command();
+        given.spawn(&mut command).map(drop).map_err(CommandError::system("detach the run"))
+    }))
 }
 
-/// Runs the relay. Returns its exit status, or `None` for invalid arguments.
-pub(crate) fn main(arguments: &[OsString]) -> Option<u8> {
-    let (step, _) = StepArguments::parse(arguments)?;
+/// Runs the relay. Returns its exit status.
+pub(crate) fn main(step: StepArguments, line: &[OsString]) -> u8 {
     let _ = set_name(c"lock-relay");
-    Some(exit_status(relay(step, arguments).map_err(CommandError::system("attend to the detached run"))))
+    exit_status(relay(step, line).map_err(CommandError::system("attend to the detached run")))
 }
 
 fn exit_status(result: Result<(), CommandError>) -> u8 {
@@ -64,11 +59,11 @@ fn exit_status(result: Result<(), CommandError>) -> u8 {
 }
 
 /// Copies output until the launcher has ended, and no process has the streams open any more.
-fn relay(step: StepArguments, arguments: &[OsString]) -> io::Result<()> {
+fn relay(step: StepArguments, line: &[OsString]) -> io::Result<()> {
     setsid()?;
     let mut inherited = open_descriptors()?;
     inherited.retain(|descriptor| *descriptor != step.to_step);
-    let mut streams = start_launcher(arguments, step.terminal_use)?;
+    let mut streams = start_launcher(step, line)?;
     let signals = SignalReader::block(&[Signal::SIGCHLD])?;
     let mut to_step = take_inherited(step.to_step, File::options().write(true))?;
     // The launcher has inherited what the run needs. The relay keeps none of it open.
@@ -101,21 +96,21 @@ fn relay(step: StepArguments, arguments: &[OsString]) -> io::Result<()> {
 
 /// Returns the streams to copy. If stdout and stderr are one pipe or terminal, they stay one, and
 /// so in order.
-fn start_launcher(arguments: &[OsString], terminal_use: TerminalUse) -> io::Result<Vec<Stream>> {
-    let mut command = own_command(launcher::SUBCOMMAND);
+fn start_launcher(step: StepArguments, line: &[OsString]) -> io::Result<Vec<Stream>> {
+    let mut command = InnerProcess::Launcher { step, line }.command();
     let mut streams = Vec::new();
     let is_one_stream = is_same_file(io::stdout().as_fd(), io::stderr().as_fd())?;
-    if let Some((stream, writer)) = Stream::open(io::stdout().as_fd(), terminal_use)? {
+    if let Some((stream, writer)) = Stream::open(io::stdout().as_fd(), step.terminal_use)? {
         if is_one_stream {
             command.stderr(writer.try_clone()?);
         }
         command.stdout(writer);
         streams.push(stream);
     }
-    if !is_one_stream && let Some((stream, writer)) = Stream::open(io::stderr().as_fd(), terminal_use)? {
+    if !is_one_stream && let Some((stream, writer)) = Stream::open(io::stderr().as_fd(), step.terminal_use)? {
         command.stderr(writer);
         streams.push(stream);
     }
-    GivenSignals::of_this_process().spawn(command.args(arguments))?;
+    GivenSignals::of_this_process().spawn(&mut command)?;
     Ok(streams)
 }

@@ -9,10 +9,11 @@ use std::process::ExitCode;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use super::{relay, terminal_use};
+use super::terminal_use;
 use crate::cli::error::CommandError;
-use crate::cli::process::exec::{make_inheritable, own_command};
+use crate::cli::process::exec::make_inheritable;
 use crate::cli::process::given_signals::GivenSignals;
+use crate::cli::process::inner::{InnerProcess, StepArguments};
 use crate::cli::process::process_list::{GUARD_NAME, is_called};
 use crate::cli::process::signals::SignalReader;
 use crate::cli::text::output;
@@ -21,7 +22,7 @@ use crate::cli::verbs::run::job_status::CANCELLING;
 use crate::cli::verbs::run::launcher::{check_system, end_as, readable};
 use crate::cli::verbs::run::runner::MARKS;
 use crate::cli::verbs::run::runner::cancel::Cancel;
-use crate::cli::verbs::run::step_link::{ENDED, StepArguments};
+use crate::cli::verbs::run::step_link::ENDED;
 use distrilock_client::job;
 
 const SHELL_INTERVAL_MS: u16 = 100;
@@ -57,7 +58,7 @@ fn start(arguments: &[OsString], signal: Signal, cancel: &Cancel) -> io::Result<
         cancel_delay: cancel.delay(),
         terminal_use: terminal_use::of_this_step(),
     };
-    let mut command = own_command(relay::DETACH_SUBCOMMAND);
+    let mut command = InnerProcess::Detach { step, line: arguments }.command();
     for mark in MARKS {
         command.env_remove(mark);
     }
@@ -65,7 +66,7 @@ fn start(arguments: &[OsString], signal: Signal, cancel: &Cancel) -> io::Result<
         command.env(job::VARIABLE, runs);
     }
     // There is no status if SIGCHLD is ignored. A failure shows as the end of the pipe.
-    let _ = GivenSignals::of_this_process().spawn(command.args(step.to_words()).args(arguments))?.wait();
+    let _ = GivenSignals::of_this_process().spawn(&mut command)?.wait();
     Ok((messages, answers))
 }
 

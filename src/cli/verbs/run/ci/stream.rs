@@ -17,9 +17,9 @@ use nix::sys::termios::{OutputFlags, SetArg, tcgetattr, tcsetattr};
 use nix::unistd::write;
 use rustix::termios::{tcgetwinsize, tcsetwinsize};
 
+use crate::cli::process::inner::TerminalUse;
 use crate::cli::text::output;
 use crate::cli::verbs::run::launcher::readable;
-use crate::cli::verbs::run::step_link::TerminalUse;
 
 /// One read of this size empties a pipe (`pipe-max-size` in pipe(7)).
 pub(super) const PIPE_BYTES_MAX: usize = 1 << 20;

@@ -5,9 +5,9 @@
 
 use nix::unistd::getpgrp;
 
+use crate::cli::process::inner::TerminalUse;
 use crate::cli::process::process_list::ProcessHandle;
 use crate::cli::text::warnings::is_ci_job;
-use crate::cli::verbs::run::step_link::TerminalUse;
 use crate::cli::verbs::run::terminal::Terminal;
 
 pub(super) fn of_this_step() -> TerminalUse {

@@ -5,7 +5,8 @@ use std::{fs, io};
 use nix::sys::signal::Signal;
 
 use super::marker::Marker;
-use crate::cli::process::process_list::{Access, HOLDER_NAME, HOLDER_SUBCOMMAND, ProcessHandle, sort_oldest_first};
+use crate::cli::process::inner::HOLDER_SUBCOMMAND;
+use crate::cli::process::process_list::{Access, HOLDER_NAME, ProcessHandle, sort_oldest_first};
 use distrilock_client::BackgroundProcess;
 use distrilock_protocol::limits::BACKGROUND_PROCESSES_MAX;
 
