@@ -4,7 +4,7 @@
 
 use super::view::Claimant;
 use crate::pool_rules::host_list::Host;
-use crate::pool_rules::moved_member::{excepted_hosts, is_identity_of};
+use crate::pool_rules::moved_member::OtherHosts;
 use distrilock_protocol::pool::Labels;
 use distrilock_protocol::selector::Selector;
 use distrilock_protocol::v1::{ModeWord, Pause};
@@ -72,13 +72,13 @@ impl Claimant {
     /// that, and its host passes the pause of a moved member.
     fn identity_under<'a>(&'a self, pauses: &'a [Pause]) -> Option<&'a str> {
         let verified = self.identity.as_deref();
-        let allowed = || pauses.iter().flat_map(|pause| &pause.allow).map(String::as_str);
-        if let Some(of_hosts) = allowed().find(|identity| excepted_hosts(identity).is_some())
-            && !allowed().any(|identity| Some(identity) == verified)
+        let allowed = || pauses.iter().flat_map(|pause| &pause.allow);
+        if let Some(other_hosts) = OtherHosts::among(allowed()).next()
+            && !allowed().any(|identity| Some(identity.as_str()) == verified)
             && let Some(host) = &self.introduction.host
-            && is_identity_of(of_hosts, &Host::named(&[host]))
+            && other_hosts.includes(&Host::named(&[host]))
         {
-            return Some(of_hosts);
+            return Some(other_hosts.identity);
         }
         verified
     }

@@ -35,7 +35,7 @@ use distrilock_protocol::v1::Pause;
 pub(crate) const DAEMON: &str = "distrilockd";
 
 /// How the reason of a [`pause`] begins; the name of the former pool follows. This text is stored,
-/// and [`former_pool`] recognizes the pause by it, so it must never change.
+/// and [`PauseKind::parse`] recognizes the pause by it, so it must never change.
 const REASON: &str = "moved while a job may still have it from ";
 
 /// The same for a [`namesake_pause`].
@@ -53,6 +53,81 @@ const OTHER_HOSTS_BYTES_MAX: usize = 512;
 /// The empty one matches a bare number.
 const LOCAL_DEVICES: [&str; 9] = ["", "gpu", "cuda", "nvidia", "card", "cpu", "slot", "ttyusb", "ttyacm"];
 
+/// What a pause is for. Only its author and its reason store that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PauseKind<'a> {
+    /// Any other pause, such as a user's.
+    Plain,
+    /// A [`pause`] of a member that has come `from` another pool.
+    Moved { from: &'a str },
+    /// A [`namesake_pause`]: a job has a member of this name `from` another pool. That may be
+    /// another device.
+    Namesake { from: &'a str },
+}
+
+impl<'a> PauseKind<'a> {
+    pub(crate) fn parse(pause: &'a Pause) -> Self {
+        if pause.by != DAEMON || pause.member.is_none() {
+            Self::Plain
+        } else if let Some(from) = pause.reason.strip_prefix(REASON) {
+            Self::Moved { from }
+        } else if let Some(from) = pause.reason.strip_prefix(NAMESAKE_REASON) {
+            Self::Namesake { from }
+        } else {
+            Self::Plain
+        }
+    }
+
+    pub(crate) fn is_namesake(self) -> bool {
+        matches!(self, Self::Namesake { .. })
+    }
+}
+
+/// Whom an identity in the `allow` of a pause lets pass.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Allowed<'a> {
+    /// The sessions with this verified name.
+    Verified(&'a str),
+    Hosts(OtherHosts<'a>),
+}
+
+impl<'a> Allowed<'a> {
+    pub(crate) fn parse(identity: &'a str) -> Self {
+        match identity.strip_prefix(OTHER_HOSTS) {
+            Some(excepted) => Self::Hosts(OtherHosts { identity, excepted }),
+            None => Self::Verified(identity),
+        }
+    }
+}
+
+/// All hosts but those on which a job may still have a member. [`hosts_other_than`] writes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OtherHosts<'a> {
+    /// The stored text, which the engine compares like a verified name.
+    pub(crate) identity: &'a str,
+    /// The hosts of the jobs, with commas between them.
+    excepted: &'a str,
+}
+
+impl<'a> OtherHosts<'a> {
+    /// Those among some allowed identities.
+    pub(crate) fn among(allowed: impl IntoIterator<Item = &'a String>) -> impl Iterator<Item = Self> {
+        allowed.into_iter().filter_map(|identity| match Allowed::parse(identity) {
+            Allowed::Hosts(hosts) => Some(hosts),
+            Allowed::Verified(_) => None,
+        })
+    }
+
+    pub(crate) fn excepted_hosts(self) -> impl Iterator<Item = &'a str> {
+        self.excepted.split(',')
+    }
+
+    /// A host without a [listed name](listed_name) is not included, since it may be a job's.
+    pub(crate) fn includes(self, host: &Host) -> bool {
+        listed_name(host).is_some_and(|name| !self.excepted_hosts().any(|excepted| excepted == name))
+    }
+}
+
 /// The pause that a member has in its new pool until it is known to be free in the former one.
 pub(crate) fn pause(member: &str, former_pool: &str, now_unix_ms: u64) -> Pause {
     let mut pause = Pause::new(DAEMON.to_owned(), format!("{REASON}{former_pool}"), now_unix_ms);
@@ -68,16 +143,12 @@ pub(crate) fn namesake_pause(member: &str, former_pool: &str, since_unix_ms: u64
     pause
 }
 
-pub(crate) fn is_namesake_pause(pause: &Pause) -> bool {
-    former_pool(pause).is_some() && pause.reason.starts_with(NAMESAKE_REASON)
-}
-
 /// Returns the former pool of a [`pause`] or a [`namesake_pause`], and `None` for every other one.
 pub(crate) fn former_pool(pause: &Pause) -> Option<&str> {
-    if pause.by != DAEMON || pause.member.is_none() {
-        return None;
+    match PauseKind::parse(pause) {
+        PauseKind::Plain => None,
+        PauseKind::Moved { from } | PauseKind::Namesake { from } => Some(from),
     }
-    pause.reason.strip_prefix(REASON).or_else(|| pause.reason.strip_prefix(NAMESAKE_REASON))
 }
 
 /// Among the pauses of a pool, the first of a moved member that stops this identity. It also stops
@@ -104,16 +175,12 @@ pub(crate) fn hosts_other_than(hosts: &BTreeSet<&str>) -> Option<String> {
     if identity.len() <= OTHER_HOSTS_BYTES_MAX { Some(identity) } else { None }
 }
 
-/// The hosts that an identity from [`hosts_other_than`] leaves out, with commas between them.
-/// Returns `None` for any other identity.
-pub(crate) fn excepted_hosts(identity: &str) -> Option<&str> {
-    identity.strip_prefix(OTHER_HOSTS)
-}
-
-/// Whether a host has an identity that [`hosts_other_than`] has made.
-pub(crate) fn is_identity_of(identity: &str, host: &Host) -> bool {
-    let (Some(excepted), Some(name)) = (excepted_hosts(identity), listed_name(host)) else { return false };
-    !excepted.split(',').any(|excepted| excepted == name)
+/// Says where a pause applies, such as ` on db1,db2`. It is empty if no host passes the pause.
+pub(crate) fn on_hosts(pause: &Pause) -> String {
+    match OtherHosts::among(&pause.allow).next() {
+        Some(hosts) => format!(" on {}", hosts.excepted),
+        None => String::new(),
+    }
 }
 
 /// Whether each host may have its own device of this name, such as `0`, `GPU-1`, `/dev/nvidia0` or
@@ -155,4 +222,36 @@ pub(crate) fn may_be_one_device(member: &str, hosts: &[String], other_hosts: &[S
         return may_have_common_host(hosts, other_hosts);
     }
     is_one_device(member, hosts, other_hosts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Daemons of other releases store and read these texts.
+    #[test]
+    fn the_kind_of_a_pause_is_read_from_its_stored_text() {
+        let moved = pause("gpu1", "lab", 0);
+        assert_eq!(moved.reason, "moved while a job may still have it from lab");
+        assert_eq!(PauseKind::parse(&moved), PauseKind::Moved { from: "lab" });
+        assert_eq!(PauseKind::parse(&namesake_pause("gpu1", "lab", 0)), PauseKind::Namesake { from: "lab" });
+
+        let mut of_a_user = moved.clone();
+        of_a_user.by = "joe".to_owned();
+        assert_eq!(PauseKind::parse(&of_a_user), PauseKind::Plain);
+        let mut of_a_whole_pool = moved;
+        of_a_whole_pool.member = None;
+        assert_eq!(PauseKind::parse(&of_a_whole_pool), PauseKind::Plain);
+    }
+
+    #[test]
+    fn other_hosts_leave_out_those_of_the_jobs() {
+        let identity = hosts_other_than(&BTreeSet::from(["db1", "db2"])).unwrap();
+        assert_eq!(identity, "hosts other than db1,db2");
+        let Allowed::Hosts(hosts) = Allowed::parse(&identity) else { panic!("{identity} names hosts") };
+        for (name, is_included) in [("db1", false), ("db2", false), ("db", true), ("db3", true), ("", false)] {
+            assert_eq!(hosts.includes(&Host::named(&[name])), is_included, "{name}");
+        }
+        assert_eq!(Allowed::parse("user:joe"), Allowed::Verified("user:joe"));
+    }
 }

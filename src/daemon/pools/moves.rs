@@ -30,7 +30,7 @@ use super::namesakes;
 use crate::base::omit::is_omitted;
 use crate::daemon::locks::Locks;
 use crate::pool_rules::host_list::may_have_common_host;
-use crate::pool_rules::moved_member::{self, hosts_other_than, is_move, may_be_move, may_be_one_device};
+use crate::pool_rules::moved_member::{self, PauseKind, hosts_other_than, is_move, may_be_move, may_be_one_device};
 use distrilock_protocol::v1::{NameSettings, Pause};
 
 /// A member that is paused in `pool`, because a job may still hold it through `former_pool`.
@@ -314,11 +314,8 @@ impl Moves {
 
 impl Arrival {
     fn of(pool: &str, pause: &Pause) -> Option<Self> {
-        if moved_member::is_namesake_pause(pause) {
-            return None;
-        }
-        let former_pool = moved_member::former_pool(pause)?.to_owned();
-        Some(Self { former_pool, member: pause.member.clone()?, pool: pool.to_owned() })
+        let PauseKind::Moved { from } = PauseKind::parse(pause) else { return None };
+        Some(Self { former_pool: from.to_owned(), member: pause.member.clone()?, pool: pool.to_owned() })
     }
 
     fn pause(&self, since_unix_ms: u64) -> Pause {

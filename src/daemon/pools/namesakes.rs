@@ -14,7 +14,7 @@ use super::member_lists::MemberLists;
 use super::names::{Names, bytes, insert_pause, is_listed};
 use crate::base::name_pattern;
 use crate::pool_rules::host_list::may_have_common_host;
-use crate::pool_rules::moved_member::{self, excepted_hosts, former_pool, hosts_other_than, is_local, namesake_pause};
+use crate::pool_rules::moved_member::{self, Allowed, former_pool, hosts_other_than, is_local, namesake_pause};
 use distrilock_protocol::v1::{NameSettings, is_pattern};
 
 /// The most that the `allow` of one pause may take up, so that it fits into every message.
@@ -73,10 +73,11 @@ fn add_to_pool(pool: &mut NameSettings, namesakes: &Namesakes<'_>, patterns: &[N
     let matching = patterns.iter().filter(|pattern| name_pattern::matches(&pattern.name, &pool.name));
     for pause in matching.flat_map(|pattern| &pattern.pauses).chain(&pool.pauses) {
         for identity in &pause.allow {
-            if let Some(excepted) = excepted_hosts(identity) {
-                hosts.extend(excepted.split(','));
-            } else {
-                verified.insert(identity.clone());
+            match Allowed::parse(identity) {
+                Allowed::Hosts(other_hosts) => hosts.extend(other_hosts.excepted_hosts()),
+                Allowed::Verified(name) => {
+                    verified.insert(name.to_owned());
+                }
             }
         }
     }
@@ -88,7 +89,7 @@ fn add_to_pool(pool: &mut NameSettings, namesakes: &Namesakes<'_>, patterns: &[N
     }
 
     for identity in pool.pauses.iter_mut().flat_map(|pause| &mut pause.allow) {
-        if excepted_hosts(identity).is_some() {
+        if matches!(Allowed::parse(identity), Allowed::Hosts(_)) {
             identity.clone_from(&other_hosts);
         }
     }

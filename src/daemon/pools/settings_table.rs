@@ -11,7 +11,7 @@ use std::ops::Bound;
 use super::member_lists::{ListsByPool, MemberLists};
 use crate::base::name_pattern;
 use crate::pool_rules::label_index::LabelIndex;
-use crate::pool_rules::moved_member::{self, excepted_hosts, former_pool};
+use crate::pool_rules::moved_member::{self, OtherHosts, former_pool};
 use distrilock_engine::pool::Members;
 use distrilock_engine::{Admission, Pass};
 use distrilock_protocol::name::LockName;
@@ -247,11 +247,9 @@ impl SettingsTable {
         Pass { whole: is_paused && !is_stopped, identity, ..Pass::default() }
     }
 
-    /// Returns the identity by which some hosts pass the pauses of members that have moved to this
-    /// pool (`moved_member::hosts_other_than`), if there is one.
-    pub(crate) fn identity_of_hosts(&self, pool: &LockName) -> Option<&str> {
-        let mut allowed = self.allowed.get(pool.as_str())?.iter().map(String::as_str);
-        allowed.find(|identity| excepted_hosts(identity).is_some())
+    /// Returns the hosts that pass the pauses of members that have moved to this pool, if any do.
+    pub(crate) fn other_hosts(&self, pool: &LockName) -> Option<OtherHosts<'_>> {
+        OtherHosts::among(self.allowed.get(pool.as_str())?).next()
     }
 
     /// Returns whether a verified identity is allowed by the pause of a moved member.

@@ -45,7 +45,7 @@ use crate::cli::status;
 use crate::cli::text::output::{escaped, message, print};
 use crate::cli::text::{delay, restrictions};
 use crate::explain::LockView;
-use crate::pool_rules::moved_member::{excepted_hosts, former_pool, is_namesake_pause};
+use crate::pool_rules::moved_member::{PauseKind, on_hosts};
 use distrilock_client::shell;
 use distrilock_client::{Client, DelayWord, ErrorWord, KickOutcome, ModeWord, RequestError, SessionInfo};
 use distrilock_protocol::name::LockName;
@@ -185,13 +185,12 @@ async fn member_not_kicked(
     {
         return KickError::Unshown(what);
     }
-    // A namesake may be another device, whose job must not be ended for this one.
     let pauses = settings.iter().flat_map(|settings| &settings.pauses);
-    let mut pauses = pauses.filter(|pause| pause.member.as_deref() == Some(member) && !is_namesake_pause(pause));
-    if let Some((pause, former)) = pauses.find_map(|pause| Some((pause, former_pool(pause)?))) {
+    for pause in pauses.filter(|pause| pause.member.as_deref() == Some(member)) {
+        // A namesake may be another device, whose job must not be ended for this one.
+        let PauseKind::Moved { from: former } = PauseKind::parse(pause) else { continue };
         // A name such as `gpu1` is the job's device only on the job's host.
-        let hosts = pause.allow.iter().find_map(|identity| excepted_hosts(identity));
-        let on_hosts = hosts.map(|hosts| format!(" on {hosts}")).unwrap_or_default();
+        let on_hosts = on_hosts(pause);
         return KickError::Nobody(format!(
             "nobody holds {what}, but a job{on_hosts} may still have it from {}; to end that job: {DISTRILOCK} kick {}",
             shown(former),

@@ -18,7 +18,7 @@ use crate::cli::text::output::{escaped, message};
 use crate::cli::text::sessions;
 use crate::explain::LockView;
 use crate::pool_rules::host_list::{flat_list, have_common_host, may_have_common_host};
-use crate::pool_rules::moved_member::{excepted_hosts, former_pool, is_namesake_pause};
+use crate::pool_rules::moved_member::{OtherHosts, PauseKind, former_pool};
 use distrilock_client::{Client, ErrorWord, LockName, NameSettings, Pause, RequestError};
 use distrilock_protocol::v1::is_pattern;
 
@@ -158,12 +158,12 @@ fn former_pool_with<'a>(device: Device, pool: &'a LockView, hosts: &[String], me
 
 /// Judges the pause that a member has for a job of another pool. `hosts` are those of `pool`.
 fn device_of(pause: &Pause, pool: &LockView, hosts: &[String]) -> Device {
-    if !is_namesake_pause(pause) {
+    if !PauseKind::parse(pause).is_namesake() {
         return Device::Same;
     }
     // A name such as `gpu1` is the job's device only on the job's host.
-    let excepted = pause.allow.iter().filter_map(|identity| excepted_hosts(identity));
-    let hosts_of_jobs: Vec<String> = excepted.flat_map(|list| list.split(',')).map(str::to_owned).collect();
+    let excepted = OtherHosts::among(&pause.allow).flat_map(OtherHosts::excepted_hosts);
+    let hosts_of_jobs: Vec<String> = excepted.map(str::to_owned).collect();
     if !may_have_common_host(&hosts_of_jobs, hosts) {
         Device::Other
     } else if have_common_host(&hosts_of_jobs, hosts) || pool.is_stopped_by(pause) {

@@ -26,7 +26,7 @@ use crate::cli::lock::{lists, pool_environment};
 use crate::cli::options::hosts::never_matching;
 use crate::cli::options::invocation::DISTRILOCK;
 use crate::cli::options::names::shown;
-use crate::pool_rules::moved_member::{excepted_hosts, former_pool, is_local, is_move, is_one_device, may_be_move};
+use crate::pool_rules::moved_member::{former_pool, is_local, is_move, is_one_device, may_be_move, on_hosts};
 use distrilock_client::{Client, NameSettings, Pause, shell};
 use distrilock_protocol::pool::member_hash;
 
@@ -294,8 +294,7 @@ fn warn_of_new_pause(pool: &NameSettings, member: &str, pause: &Pause) {
     let to = shown(&pool.name);
     match former_pool(pause) {
         Some(from) => {
-            let hosts = pause.allow.iter().find_map(|identity| excepted_hosts(identity));
-            let on_hosts = hosts.map(|hosts| format!(" on {hosts}")).unwrap_or_default();
+            let on_hosts = on_hosts(pause);
             warn(&format!("{to} grants {member}{on_hosts} only once no job can have it from {}", shown(from)));
         }
         None => {

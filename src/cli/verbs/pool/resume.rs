@@ -34,7 +34,7 @@ use crate::cli::options::pool::{PausedOptions, ResumeOptions, one_name};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
 use crate::cli::text::pause::describe;
-use crate::pool_rules::moved_member::{former_pool, is_namesake_pause};
+use crate::pool_rules::moved_member::{PauseKind, former_pool};
 use distrilock_client::{Change, Client, Configured, NameSettings, Pause};
 use distrilock_protocol::v1::is_pattern;
 
@@ -76,7 +76,7 @@ pub(in crate::cli::verbs) async fn main(client: &Client, options: &ResumeOptions
 /// counts only if `--reason` names it.
 fn without_namesake_pauses(mut all: Vec<NameSettings>, reason: Option<&str>) -> Vec<NameSettings> {
     for settings in &mut all {
-        settings.pauses.retain(|pause| !is_namesake_pause(pause) || reason == Some(pause.reason.as_str()));
+        settings.pauses.retain(|pause| !PauseKind::parse(pause).is_namesake() || reason == Some(pause.reason.as_str()));
     }
     all
 }

@@ -14,7 +14,7 @@ use crate::cli::options::names::member_named;
 use crate::cli::options::names::shown;
 use crate::cli::options::pool::ReplyOptions;
 use crate::cli::text::output::{escaped, print};
-use crate::pool_rules::moved_member::{former_pool, is_local, is_namesake_pause};
+use crate::pool_rules::moved_member::{PauseKind, is_local};
 use distrilock_client::{Change, Client, NameSettings, PoolMember, shell};
 
 /// Parses words such as `rig1,rig2 board=rpi4 rig3`. A label belongs to all members of the nearest
@@ -119,8 +119,9 @@ fn pauses_left_behind(old: &NameSettings, now: &NameSettings) -> Vec<String> {
 /// pools that keep its job's host off their member of that name.
 fn pools_held_up(old: &NameSettings, paused: &[NameSettings]) -> Vec<String> {
     let mut by_member = BTreeMap::<&str, Vec<String>>::new();
+    let wanted = PauseKind::Namesake { from: &old.name };
     for pool in paused {
-        for pause in pool.pauses.iter().filter(|it| is_namesake_pause(it) && former_pool(it) == Some(&old.name)) {
+        for pause in pool.pauses.iter().filter(|pause| PauseKind::parse(pause) == wanted) {
             if let Some(member) = pause.member.as_deref().filter(|member| has_member(old, member)) {
                 by_member.entry(member).or_default().push(shown(&pool.name));
             }

@@ -7,7 +7,6 @@ use crate::base::sync::locked;
 use crate::daemon::locks::{LockInput, Locks, ShardIndex, Shards, Source};
 use crate::daemon::pools::settings_table::SettingsTable;
 use crate::limits::SWEPT_AT_ONCE;
-use crate::pool_rules::moved_member::is_identity_of;
 use distrilock_engine::{Input, Mode, Pass, SessionId};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Labels;
@@ -16,20 +15,26 @@ impl Locks {
     /// Returns a session's identity, to be matched against a lock's reservations. Returns `None` if
     /// the session has none, or if the settings have no reservations, so that it does not matter.
     ///
-    /// It is the session's verified name. If no reservation of the lock has that name, the
-    /// session's host may give it the identity that passes the pause of a moved member.
+    /// A request has only one identity. It is the session's verified name, unless the pool has a
+    /// moved member that only some hosts may get:
+    ///
+    /// | the session's host | a reservation allows its verified name | identity |
+    /// |---|---|---|
+    /// | may get the member | yes | the verified name |
+    /// | may get the member | no | that of those hosts |
+    /// | may not | either way | the verified name, but none if that would pass the member's pause |
     pub(crate) fn identity_for(&self, table: &SettingsTable, lock: &LockName, session: SessionId) -> Option<String> {
         if !table.has_reservations() {
             return None;
         }
         let verified = self.mailboxes.description(session).identity.and_then(|it| self.access.verified_name(&it));
-        let Some(of_hosts) = table.identity_of_hosts(lock) else { return verified };
-        if !is_identity_of(of_hosts, &self.host_of(session)) {
+        let Some(other_hosts) = table.other_hosts(lock) else { return verified };
+        if !other_hosts.includes(&self.host_of(session)) {
             // The pause of a namesake allows verified names only for the sake of other hosts.
             return verified.filter(|name| !table.passes_a_move(lock, name));
         }
         let has_reservation = verified.as_ref().is_some_and(|name| table.pass(lock, name) != Pass::default());
-        if has_reservation { verified } else { Some(of_hosts.to_owned()) }
+        if has_reservation { verified } else { Some(other_hosts.identity.to_owned()) }
     }
 
     /// Returns a session's *pass* for a lock: which of the lock's pauses allow its identity. The
