@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::cause::{RefusalCause, WithCause};
 use crate::connect::address::Server;
+use crate::older_daemon;
 use crate::time::timing::TooSlow;
 use distrilock_protocol::name::{LockName, NameError};
 use distrilock_protocol::v1::{BY_DAEMON, ErrorWord, Listed, Refusal, VERSION, WithDelay, is_paused};
@@ -345,6 +346,18 @@ pub enum RequestError {
     Disconnected(#[from] DisconnectedError),
 }
 
+impl RequestError {
+    /// Whether an older daemon may have refused a field that it does not know. It answers
+    /// `bad_request`, as it does to a mistake, so ask this only about a request that has a field
+    /// which is newer than its op. An op that it does not know is `unknown_op`. Not part of the
+    /// library's interface.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_be_unknown_field(&self) -> bool {
+        matches!(self, Self::Refused { word: ErrorWord::BadRequest, .. })
+    }
+}
+
 impl From<WithCause<Self>> for RequestError {
     fn from(failure: WithCause<Self>) -> Self {
         failure.error
@@ -454,11 +467,9 @@ pub enum AcquireError {
 
 impl AcquireError {
     pub(crate) fn refused(Refused { word, message, lock, .. }: Refused) -> Self {
-        // All releases refuse a field that they do not know in these words. The other options of
-        // `TooOld` are refused in other words, which `AcquireRequest::explain` recognises.
-        let is_unknown = |member: &&str| message.contains(&format!("unknown field `{member}`"));
+        // The other options of `TooOld` depend on the request (`AcquireRequest::explain`).
         if word == ErrorWord::BadRequest
-            && let Some(option) = ["priority", "replace", "sequence"].into_iter().find(is_unknown)
+            && let Some(option) = older_daemon::unknown_field(&message)
         {
             return Self::TooOld { option };
         }

@@ -45,6 +45,7 @@ mod functions;
 mod link;
 #[doc(hidden)]
 pub mod names;
+mod older_daemon;
 mod ops;
 #[doc(hidden)]
 pub mod readiness;

@@ -17,7 +17,7 @@ use crate::cli::options::{DrainOptions, ServerOptions};
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message, print};
 use crate::cli::text::sessions;
-use distrilock_client::{Client, ErrorWord, Listed, RequestError};
+use distrilock_client::{Client, Listed, RequestError};
 use distrilock_protocol::v1::Impact;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -93,9 +93,7 @@ async fn progress(client: &Client, first_count: usize, listed_count: usize) -> R
     match client.drain_summary().await {
         Ok(summary) if summary.draining => Ok(Progress::LocksLeft(summary.locks.max(listed_count))),
         Ok(_) => Ok(Progress::CalledOff),
-        Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => {
-            progress_at_old_daemon(client, first_count, listed_count).await
-        }
+        Err(error) if error.may_be_unknown_field() => progress_at_old_daemon(client, first_count, listed_count).await,
         Err(error) => Err(error),
     }
 }

@@ -24,7 +24,7 @@ use super::wanted::{AcquireRequest, Wanted};
 use crate::driver::shared::Shared;
 use crate::error::{AcquireError, RequestError};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{ErrorWord, Op, Peeked, RequestObject, SessionInfo};
+use distrilock_protocol::v1::{Op, Peeked, RequestObject, SessionInfo};
 
 /// A free lock is usually granted within this time, so the check begins only afterwards.
 const GRANTED_WITHIN: Duration = Duration::from_millis(50);
@@ -112,7 +112,7 @@ async fn stays_in_the_way(shared: &Arc<Shared>, name: &LockName, wanted: &Wanted
 async fn holders_of(shared: &Arc<Shared>, name: &LockName) -> Option<Vec<SessionInfo>> {
     let ask = |op: Op| shared.with(|session, now| session.ask(now, &RequestObject::from(&op)));
     let mut reply = ask(Op::Peek { lock: name.clone(), all: true }).await.ok()?;
-    if matches!(reply, Err(RequestError::Refused { word: ErrorWord::BadRequest, .. })) {
+    if reply.as_ref().is_err_and(RequestError::may_be_unknown_field) {
         reply = ask(Op::Peek { lock: name.clone(), all: false }).await.ok()?;
     }
     let peeked: Peeked = serde_json::from_slice(&reply.ok()?).ok()?;

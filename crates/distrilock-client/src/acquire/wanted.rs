@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use crate::driver::plain;
 use crate::error::AcquireError;
+use crate::older_daemon::{self, NewerOptions};
 use distrilock_protocol::limits::{LOCKS_PER_REQUEST_MAX, PRIORITY_MAX, SEQUENCE_MAX};
 use distrilock_protocol::name::LockName;
 use distrilock_protocol::pool::Labels;
@@ -259,14 +260,6 @@ impl<T: Into<String>> From<T> for Wanted {
     }
 }
 
-/// The builder method that a daemon of 0.4 does not know, judging by its refusal `message`. Such a
-/// daemon takes the special keys of `where` (see [`Selector`]) for labels, finds no such member,
-/// and quotes the keys.
-fn unknown_selector(message: &str) -> Option<&'static str> {
-    let keys = [("1/@take=", "plus"), (" @member=", "among"), (" @except=", "except")];
-    keys.into_iter().find(|(key, _)| message.contains(key)).map(|(_, option)| option)
-}
-
 /// An acquire whose names and options have been checked.
 #[derive(Clone, Debug)]
 pub(crate) struct AcquireRequest {
@@ -346,8 +339,8 @@ impl AcquireRequest {
     /// same for `priority`, `replace` and `sequence`, whose messages name the field.
     pub(crate) fn explain(&self, error: AcquireError) -> AcquireError {
         let option = match &error {
-            AcquireError::Mismatch { message, .. } => unknown_selector(message),
-            AcquireError::BadRequest { message, .. } => self.unknown_option(message),
+            AcquireError::Mismatch { message, .. } => older_daemon::unknown_selector(message),
+            AcquireError::BadRequest { message, .. } => older_daemon::unknown_option(message, self.newer_options()),
             _ => None,
         };
         match option {
@@ -356,23 +349,14 @@ impl AcquireRequest {
         }
     }
 
-    /// The option for which an older daemon has refused this request with `message`, if any.
-    fn unknown_option(&self, message: &str) -> Option<&'static str> {
-        // This is serde's message for an entry of `locks` with an unknown field. It does not name
-        // the field, so the option is inferred from what the request uses.
-        let has_bad_entry = message.contains("untagged enum Entry");
-        let names_pool = message.contains("unknown field `where`") || message.contains(r#""mode" is "pool""#);
-        if (has_bad_entry || names_pool) && self.locks.iter().any(|(_, wanted)| wanted.pool.is_some()) {
-            return Some("pool");
+    fn newer_options(&self) -> NewerOptions {
+        let all = || self.locks.iter().map(|(_, wanted)| wanted);
+        NewerOptions {
+            pool: all().any(|wanted| wanted.pool.is_some()),
+            no_wait: all().any(|wanted| wanted.no_wait),
+            resource: all().any(|wanted| self.is_sent_as_resource(wanted)),
+            sequence: self.sequence.is_some(),
         }
-        if has_bad_entry && self.locks.iter().any(|(_, wanted)| wanted.no_wait) {
-            return Some("no_wait");
-        }
-        if has_bad_entry && self.locks.iter().any(|(_, wanted)| self.is_sent_as_resource(wanted)) {
-            // `resource` and `sequence` came in one release, so this daemon knows neither.
-            return Some(if self.sequence.is_some() { "sequence" } else { "resource" });
-        }
-        None
     }
 
     #[cfg(test)]

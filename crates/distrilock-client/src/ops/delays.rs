@@ -2,11 +2,11 @@
 //! request if the daemon is too old for the full one, which it then refuses as `bad_request`.
 //! If that leaves only this daemon's sessions, the result does not say so.
 
-use super::list::ListScope;
+use super::list_requests::ListRequest;
 use crate::client::Client;
 use crate::error::RequestError;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{ErrorWord, Listed, Op, Peeked, RequestObject, WithDelay};
+use distrilock_protocol::v1::{Listed, Op, Peeked, RequestObject, WithDelay};
 
 impl Client {
     /// Asks like [`peek`](Self::peek) or, with `everywhere`, like
@@ -33,7 +33,7 @@ impl Client {
     pub async fn peek_with_delay(&self, name: &str, everywhere: bool) -> Result<WithDelay<Peeked>, RequestError> {
         let lock = LockName::parse(name.as_bytes())?;
         match self.ask(&RequestObject::from(&Op::Peek { lock: lock.clone(), all: everywhere })).await {
-            Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) if everywhere => {
+            Err(error) if everywhere && error.may_be_unknown_field() => {
                 self.ask(&RequestObject::from(&Op::Peek { lock, all: false })).await
             }
             peeked => peeked,
@@ -47,23 +47,8 @@ impl Client {
     /// # Errors
     /// As for [`list_everywhere`](Self::list_everywhere).
     pub async fn list_with_delays(&self, everywhere: bool) -> Result<Vec<WithDelay<Listed>>, RequestError> {
-        if !everywhere {
-            return self.list_in(ListScope::ThisDaemon).await;
-        }
-        match self.list_in(ListScope::AllDaemonsWithRuns).await {
-            // The daemon is too old to keep runs.
-            Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => self.list_everywhere_with_delays().await,
-            // The runs cannot be read. The locks alone are an incomplete list.
-            Err(RequestError::Refused { word: ErrorWord::Storage, message: why }) => {
-                match self.list_in(ListScope::AllDaemons).await {
-                    Ok(locks) | Err(RequestError::IncompleteList { locks, .. }) => {
-                        Err(RequestError::IncompleteList { locks, why })
-                    }
-                    failed => failed,
-                }
-            }
-            listed => listed,
-        }
+        let request = if everywhere { ListRequest::WithRuns } else { ListRequest::ThisDaemon };
+        self.list_or_simpler(request).await
     }
 
     /// Lists like [`list_everywhere`](Self::list_everywhere), and each lock with its lock delay and
@@ -72,9 +57,6 @@ impl Client {
     /// # Errors
     /// As for [`list_everywhere`](Self::list_everywhere).
     pub async fn list_everywhere_with_delays(&self) -> Result<Vec<WithDelay<Listed>>, RequestError> {
-        match self.list_in(ListScope::AllDaemons).await {
-            Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => self.list_in(ListScope::ThisDaemon).await,
-            listed => listed,
-        }
+        self.list_or_simpler(ListRequest::AllDaemons).await
     }
 }

@@ -7,60 +7,14 @@
 //!   directory. A page says if that could not be read (`incomplete`), or has only some of their
 //!   locks (`unlisted`). Most calls then fail with [`RequestError::IncompleteList`], which has the
 //!   locks that are known.
-//! - **Older daemons.** They refuse an option that they do not know as `bad_request`, and most
-//!   calls then fall back to a simpler request.
+//! - **Older daemons** get a simpler request. `list_requests` has the order.
 
+use super::list_requests::{ListRequest, Locks, cannot_read_runs, fail_if_gap, gap_in};
 use crate::client::Client;
 use crate::error::RequestError;
 use distrilock_protocol::limits::{LIST_PATTERN_BYTES_MAX, LIST_PATTERNS_MAX};
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{
-    ErrorWord, LastRun, Listed, Listing, ModeWord, Op, RequestObject, RunsListed, Text, WithDelay,
-};
-
-/// How large a list may become: hundreds of thousands of locks. A server that invents names without
-/// end must not fill this program's memory.
-const LIST_BYTES_MAX: usize = 64 * 1024 * 1024;
-
-type Locks = Vec<WithDelay<Listed>>;
-
-#[derive(Clone, Copy)]
-pub(super) enum ListScope {
-    ThisDaemon,
-    AllDaemons,
-    /// Also the names under which a run is recorded.
-    AllDaemonsWithRuns,
-}
-
-impl ListScope {
-    /// The request for the first page.
-    fn request(self) -> RequestObject<'static> {
-        let list = RequestObject::new("list");
-        match self {
-            Self::ThisDaemon => list,
-            Self::AllDaemons => RequestObject { all: Some(true), ..list },
-            Self::AllDaemonsWithRuns => RequestObject { all: Some(true), runs: Some(true), ..list },
-        }
-    }
-}
-
-/// Why locks may be missing from a page.
-fn gap_in(page: &Listing) -> Option<String> {
-    if page.incomplete.is_some() {
-        return page.incomplete.clone();
-    }
-    if page.unlisted > 0 {
-        return Some(format!("other daemons have {} more locks than they show; ask those daemons", page.unlisted));
-    }
-    None
-}
-
-fn fail_if_gap(locks: Locks, gap: Option<String>) -> Result<Locks, RequestError> {
-    match gap {
-        None => Ok(locks),
-        Some(why) => Err(RequestError::IncompleteList { locks, why }),
-    }
-}
+use distrilock_protocol::v1::{LastRun, Listed, Listing, ModeWord, WithDelay};
 
 impl Client {
     /// Lists all locks that are held or waited for at this daemon, in the order of their names.
@@ -83,7 +37,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn list(&self) -> Result<Vec<Listed>, RequestError> {
-        self.list_in(ListScope::ThisDaemon).await.map(without_delays)
+        self.list_or_simpler(ListRequest::ThisDaemon).await.map(without_delays)
     }
 
     /// Lists the locks of all daemons of the lock directory, in the order of their names: those of
@@ -240,17 +194,6 @@ impl Client {
         Ok(locks)
     }
 
-    /// The first page after a name. A daemon that is too old to know others lists its own locks.
-    async fn list_page(&self, after: Option<LockName>, all: bool) -> Result<Listing, RequestError> {
-        let page = |all| Op::List { after: after.clone(), all, runs: RunsListed::No };
-        match self.ask(&RequestObject::from(&page(all))).await {
-            Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) if all => {
-                self.ask(&RequestObject::from(&page(false))).await
-            }
-            listing => listing,
-        }
-    }
-
     /// What [`list_with_delays`](Self::list_with_delays) says about these names at all daemons, in
     /// the order of the names. The daemon does not read the runs of any other job for it.
     ///
@@ -279,7 +222,7 @@ impl Client {
             let page = match self.list_one(name).await {
                 // The daemon is too old, or cannot read the runs. Fall back to the whole list,
                 // which copes with both.
-                Err(RequestError::Refused { word: ErrorWord::BadRequest | ErrorWord::Storage, .. }) => {
+                Err(error) if error.may_be_unknown_field() || cannot_read_runs(&error) => {
                     return self.pick_from_whole_list(&names).await;
                 }
                 page => page?,
@@ -314,20 +257,6 @@ impl Client {
         if is_free { None } else { Some(why) }
     }
 
-    /// A page with only this name and its runs, or an empty one. Daemons up to 0.3 cannot be asked
-    /// for one name, so they are asked for the page that begins with it.
-    async fn list_one(&self, name: &LockName) -> Result<Listing, RequestError> {
-        let mut page: Listing = match self.ask(&RequestObject::from(&Op::ListOne(name.clone()))).await {
-            Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => {
-                let list = Op::List { after: name.predecessor(), all: true, runs: RunsListed::Also };
-                self.ask(&RequestObject::from(&list)).await?
-            }
-            page => page?,
-        };
-        page.locks.retain(|lock| lock.lock == name.as_str());
-        Ok(page)
-    }
-
     /// For the command: lists like [`list_with_delays`](Self::list_with_delays), but may leave out
     /// the runs of names that match none of the patterns. Not part of the library's interface.
     ///
@@ -336,17 +265,9 @@ impl Client {
     #[doc(hidden)]
     pub async fn list_with_runs_of(&self, patterns: &[&str]) -> Result<Vec<WithDelay<Listed>>, RequestError> {
         // Patterns beyond the protocol's limits cannot be sent, so they get the whole list.
-        if patterns.len() <= LIST_PATTERNS_MAX && patterns.iter().all(|it| it.len() <= LIST_PATTERN_BYTES_MAX) {
-            let runs_of = || Some(patterns.iter().map(|pattern| Text::from(*pattern)).collect());
-            let request = || RequestObject { all: Some(true), runs_of: runs_of(), ..RequestObject::new("list") };
-            match self.list_pages(request, gap_in).await {
-                // The daemon is of 0.5 or earlier, or cannot read the runs. Fall back to the whole
-                // list, which copes with both.
-                Err(RequestError::Refused { word: ErrorWord::BadRequest | ErrorWord::Storage, .. }) => {}
-                listed => return listed,
-            }
-        }
-        self.list_with_delays(true).await
+        let fit = patterns.len() <= LIST_PATTERNS_MAX && patterns.iter().all(|it| it.len() <= LIST_PATTERN_BYTES_MAX);
+        let request = if fit { ListRequest::RunsOf(patterns) } else { ListRequest::WithRuns };
+        self.list_or_simpler(request).await
     }
 
     /// For the command: lists the scheduled jobs with their runs. An older daemon lists all its
@@ -357,56 +278,8 @@ impl Client {
     /// no job, and so are no error.
     #[doc(hidden)]
     pub async fn list_jobs(&self) -> Result<Vec<WithDelay<Listed>>, RequestError> {
-        let request = || RequestObject { all: Some(true), jobs: Some(true), ..RequestObject::new("list") };
-        // Unlike in `list_named`, a refusal as `storage` is passed on, and the command asks again.
-        match self.list_pages(request, |page| page.incomplete.clone()).await {
-            Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => self.list_with_delays(true).await,
-            listed => listed,
-        }
+        self.list_or_simpler(ListRequest::Jobs).await
     }
-
-    pub(super) async fn list_in(&self, scope: ListScope) -> Result<Locks, RequestError> {
-        self.list_pages(|| scope.request(), gap_in).await
-    }
-
-    /// Collects all pages of a list, given the request for its `first` one. `find_gap` says why a
-    /// page may lack something.
-    async fn list_pages<'a>(
-        &self,
-        first: impl Fn() -> RequestObject<'a>,
-        find_gap: fn(&Listing) -> Option<String>,
-    ) -> Result<Locks, RequestError> {
-        let mut locks: Locks = Vec::new();
-        let mut bytes = 0;
-        let mut why = None;
-        loop {
-            let after = locks.last().map(|last| last.lock.as_str());
-            let request = RequestObject { after: after.map(Text::from), ..first() };
-            let page: Listing = self.ask(&request).await?;
-            if !makes_progress(&page, after) {
-                return Err(self.garbage("a page of the list of locks that does not continue the page before".into()));
-            }
-            bytes += page.locks.iter().map(|lock| lock.bytes()).sum::<usize>();
-            why = why.or_else(|| find_gap(&page));
-            locks.extend(page.locks);
-            if !page.more {
-                return fail_if_gap(locks, why);
-            }
-            if bytes > LIST_BYTES_MAX {
-                return Err(RequestError::EndlessList { locks: locks.len() });
-            }
-        }
-    }
-}
-
-/// Whether a page's names ascend from `after`, and it has any if more are to follow. Otherwise,
-/// asking for further pages might never end.
-fn makes_progress(page: &Listing, after: Option<&str>) -> bool {
-    if page.more && page.locks.is_empty() {
-        return false;
-    }
-    let names = after.into_iter().chain(page.locks.iter().map(|lock| lock.lock.as_str()));
-    names.is_sorted_by(|before, name| before < name)
 }
 
 fn without_delays(locks: Vec<WithDelay<Listed>>) -> Vec<Listed> {

@@ -7,6 +7,7 @@ mod history;
 pub(crate) mod job_runs;
 pub(crate) mod kick;
 mod list;
+mod list_requests;
 mod members_in_use;
 mod name_settings;
 mod once_step;

@@ -144,7 +144,7 @@ impl Client {
         };
         let mut page = match self.settings_page(SettingsQuery { part: Some(0), ..query.clone() }).await {
             // A daemon of 0.4 knows no pieces, so it meant another limit.
-            Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => return Err(refusal),
+            Err(error) if error.may_be_unknown_field() => return Err(refusal),
             page => page?,
         };
         // `page` has the first piece of its first name. Append the other pieces to that.

@@ -10,7 +10,7 @@ use crate::cause::{RefusalCause, WithCause};
 use crate::driver::shared::Shared;
 use crate::error::{DisconnectedError, RequestError};
 use crate::session::ReplyWithCause;
-use distrilock_protocol::v1::{ErrorWord, Op, RequestObject};
+use distrilock_protocol::v1::{Op, RequestObject};
 
 /// The answer that is still to come, even if its caller has stopped waiting.
 type Unanswered = Option<oneshot::Receiver<ReplyWithCause>>;
@@ -33,9 +33,8 @@ impl StampQueue {
     }
 }
 
-/// Whether a request is too new for the daemon, which refuses unknown fields as `bad_request`.
+/// Whether a request is too new for the daemon.
 pub(crate) fn is_too_new(failure: &WithCause<RequestError>) -> bool {
     // Another queue of the same client can still cause a refusal with the same word.
-    matches!(failure.error, RequestError::Refused { word: ErrorWord::BadRequest, .. })
-        && failure.cause != Some(RefusalCause::SecondStamp)
+    failure.error.may_be_unknown_field() && failure.cause != Some(RefusalCause::SecondStamp)
 }

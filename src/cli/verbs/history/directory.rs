@@ -215,7 +215,7 @@ async fn ask(client: &Client, query: &HistoryQuery) -> Result<HistoryPage, Comma
             Err(DirectoryError::TooOld(server()).into())
         }
         // A daemon that has a history, but predates these two fields, refuses them as unknown.
-        Ok(Err(RequestError::Refused { word: ErrorWord::BadRequest, .. })) if query.settings || query.by_member => {
+        Ok(Err(error)) if error.may_be_unknown_field() && (query.settings || query.by_member) => {
             Err(DirectoryError::NoDetails(server()).into())
         }
         Ok(page) => page.map_err(CommandError::request(client)),

@@ -120,7 +120,7 @@ async fn kick_member(
         Ok(told) => return print(&told).map(|()| status::DONE),
         // No session here has the member.
         Err(RequestError::Refused { word: ErrorWord::NotHeld, .. }) => {}
-        Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => return Err(KickError::TooOld.into()),
+        Err(error) if error.may_be_unknown_field() => return Err(KickError::TooOld.into()),
         Err(error) => return Err(CommandError::request(client)(error)),
     }
     // A peer's refusal is not reported, whatever its reason. The error below says where the member

@@ -70,7 +70,7 @@ pub(super) fn failure(client: &Client) -> impl Fn(RequestError) -> CommandError 
 
 /// Whether a daemon has refused valid changes because it does not know one of them.
 pub(super) fn is_unknown_change(error: &RequestError) -> bool {
-    matches!(error, RequestError::Refused { word: ErrorWord::BadRequest, .. })
+    error.may_be_unknown_field()
 }
 
 /// Wraps the failure of valid changes of pools, which a daemon of 0.4 may not know, for `map_err`.

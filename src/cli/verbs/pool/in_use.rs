@@ -19,7 +19,7 @@ use crate::cli::text::sessions;
 use crate::explain::LockView;
 use crate::pool_rules::host_list::{flat_list, have_common_host, may_have_common_host};
 use crate::pool_rules::moved_member::{OtherHosts, PauseKind, former_pool};
-use distrilock_client::{Client, ErrorWord, LockName, NameSettings, Pause, RequestError};
+use distrilock_client::{Client, LockName, NameSettings, Pause, RequestError};
 use distrilock_protocol::v1::is_pattern;
 
 pub(super) struct Watched<'a> {
@@ -143,7 +143,7 @@ async fn locked_members(
     let members: Vec<&str> = targets.iter().filter_map(|target| target.member).collect();
     match client.members_in_use(&pool.lock, &members).await {
         // That is a daemon up to 0.7.
-        Err(RequestError::Refused { word: ErrorWord::BadRequest, .. }) => Ok(None),
+        Err(error) if error.may_be_unknown_field() => Ok(None),
         found => Ok(Some(BTreeSet::from_iter(found?))),
     }
 }
