@@ -156,6 +156,19 @@ fn an_old_daemon() {
     assert_eq!(daemon.heard("acquire")[0]["stop_ms"], 14_000);
 }
 
+/// `sequence` calls a daemon too old if it does not know the op, and passes on any other refusal.
+#[test]
+fn only_an_unknown_op_means_too_old() {
+    for (word, part) in [("unknown_op", "too old for the option `--sequence`"), ("bad_request", "its own cause")] {
+        let daemon = Scripted::start(move |_| json!({"ok": false, "error": word, "message": "its own cause"}));
+        for line in ["sequence x", "sequence --reset x"] {
+            let run = start(daemon.server(), line).end();
+            assert!(run.code() == 76 && run.err.contains(part), "{run:?}");
+            assert_eq!(run.err.contains("too old"), word == "unknown_op", "{run:?}");
+        }
+    }
+}
+
 /// Options that do not fit are refused before any daemon is asked.
 #[test]
 fn what_does_not_fit() {

@@ -51,11 +51,11 @@ fn warn_of_no_record(options: &SequenceOptions, name: &LockName) {
     message(&escaped(&format!("warning: {warning}")));
 }
 
-/// A daemon that does not know the request is too old for sequence numbers. Any `bad_request` is
-/// taken for that too, whatever its cause.
+/// A daemon that does not know the request is too old for sequence numbers. One that knows it
+/// knows all its fields, so a `bad_request` has another cause.
 fn failure(client: &Client, error: RequestError) -> CommandError {
     match error {
-        RequestError::Refused { word: ErrorWord::UnknownOp | ErrorWord::BadRequest, .. } => CommandError::Acquire {
+        RequestError::Refused { word: ErrorWord::UnknownOp, .. } => CommandError::Acquire {
             server: client.server().clone(),
             error: AcquireError::TooOld { option: "--sequence" },
             cause: None,
