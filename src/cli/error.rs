@@ -14,7 +14,7 @@ use distrilock_client::{
     AcquireError, AttemptError, CauseWord, Client, ConfigError, ConnectError, DisconnectedError, ErrorWord, LockName,
     LostError, Obstacle, RefusalCause, RequestError, Server, ServerError,
 };
-use distrilock_protocol::v1::DAEMON_STOPS;
+use distrilock_protocol::v1::{CONNECT_AGAIN, DAEMON_STOPS};
 
 /// How the library's errors refer to the stop time. The command adds a remedy with its own option.
 const STOP_TIME_METHOD: &str = " (`stop_within`)";
@@ -185,7 +185,7 @@ impl CommandError {
                 }
                 // `closing` also answers at a drained daemon. Only its message says which it is.
                 AcquireError::Closing { message, .. } => {
-                    let cause = message.strip_suffix("; connect again").unwrap_or(message);
+                    let cause = message.strip_suffix(CONNECT_AGAIN).unwrap_or(message);
                     format!("{cause}; server: {server}")
                 }
                 AcquireError::Lost(lost) if lost.is_stop() => format!("{DAEMON_STOPS}; server: {server}"),

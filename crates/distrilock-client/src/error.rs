@@ -9,7 +9,7 @@ use crate::connect::address::Server;
 use crate::older_daemon;
 use crate::time::timing::TooSlow;
 use distrilock_protocol::name::{LockName, NameError};
-use distrilock_protocol::v1::{BY_DAEMON, ErrorWord, Listed, Refusal, VERSION, WithDelay, is_paused};
+use distrilock_protocol::v1::{BY_ACCESS_RULES, BY_DAEMON, ErrorWord, Listed, Refusal, VERSION, WithDelay, is_paused};
 
 /// Why no daemon could be reached.
 ///
@@ -563,7 +563,7 @@ impl From<Refusal<'_>> for Refused {
 
 /// The verb for the `by` of a revocation. Only the access rules are a plural.
 fn take_or_takes(by: &str) -> &'static str {
-    if by.starts_with("the access rules") { "take" } else { "takes" }
+    if by.starts_with(BY_ACCESS_RULES) { "take" } else { "takes" }
 }
 
 /// A peer's text, made fit to be shown: shortened, and without control characters.

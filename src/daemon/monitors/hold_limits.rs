@@ -15,6 +15,7 @@ use crate::daemon::locks::Locks;
 use crate::daemon::stop_time::{Cause, Revocation};
 use distrilock_protocol::limits::KICK_AFTER_MS;
 use distrilock_protocol::name::LockName;
+use distrilock_protocol::v1::BY_ACCESS_RULES;
 
 /// What the check of one hold has shown about its session.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,7 +69,7 @@ fn enforce_limit(locks: &Arc<Locks>, access: &Access, name: &LockName, session: 
     }
     let reason = format!("it has held {name} for longer than {} s", hold_max.as_secs_f64());
     let revocation =
-        Revocation::new(Cause::Order, "the access rules (hold_max)".into(), reason, Millis(KICK_AFTER_MS.into()));
+        Revocation::new(Cause::Order, format!("{BY_ACCESS_RULES} (hold_max)"), reason, Millis(KICK_AFTER_MS.into()));
     locks.revoke(vec![session], revocation);
     Finding::SessionDone
 }

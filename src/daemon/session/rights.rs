@@ -14,7 +14,7 @@ use crate::limits::CHECKED_AT_ONCE;
 use distrilock_engine::Want;
 use distrilock_protocol::limits::KICK_AFTER_MS;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{Done, ErrorWord, Id, OnceStep, Op, Reply, Token};
+use distrilock_protocol::v1::{BY_ACCESS_RULES, Done, ErrorWord, Id, OnceStep, Op, Reply, Token};
 
 /// Whether an access token looks like the value of `$DISTRILOCK_FENCE`: numbers separated by
 /// commas. Clients of release 0.3 can send that by mistake, so it is ignored rather than denied. No
@@ -152,7 +152,7 @@ impl Session {
             if !self.may_keep(&allowed, lock) {
                 let reason = format!("{} may not lock {lock} any more", identity.in_refusal());
                 let revocation =
-                    Revocation::new(Cause::Order, "the access rules".into(), reason, Millis(KICK_AFTER_MS.into()));
+                    Revocation::new(Cause::Order, BY_ACCESS_RULES.into(), reason, Millis(KICK_AFTER_MS.into()));
                 return self.revoke(&revocation, out);
             }
             last_checked = Some(lock.clone());

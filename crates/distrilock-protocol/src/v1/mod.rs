@@ -54,6 +54,8 @@ pub use op::settings::{
 pub use op::stamp::PeekedStamp;
 pub use op::timing::{KeyedTimingReply, Timing, TimingReply};
 pub use op::{Cancelled, Op, OpKind, PeekedMembers, Pong, Request, RequestObject, Stamped};
+#[doc(hidden)]
+pub use reply::{BY_ACCESS_RULES, CONNECT_AGAIN};
 pub use reply::{BY_DAEMON, DAEMON_STOPS, Done, Event, Flags, Head, Refusal, Rejected, Reply, WithFlags};
 pub use word::{CauseWord, DelayWord, ErrorWord, ModeWord, SkipWord};
 

@@ -26,6 +26,16 @@ pub const BY_DAEMON: &str = "the daemon";
 /// [`BY_DAEMON`], it must not change.
 pub const DAEMON_STOPS: &str = "the daemon stops";
 
+/// How the `by` of an [`Event::Revoke`] begins if the access rules are its cause. A client needs
+/// that only for the grammar of its message.
+#[doc(hidden)]
+pub const BY_ACCESS_RULES: &str = "the access rules";
+
+/// The advice with which the `message` of a `closing` may end. A client that connects again by
+/// itself leaves it out.
+#[doc(hidden)]
+pub const CONNECT_AGAIN: &str = "; connect again";
+
 /// A reply: the request's id, whether the answer is yes, and the body.
 #[derive(Debug, Serialize)]
 pub struct Reply<'a, B> {

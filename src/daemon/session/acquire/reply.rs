@@ -15,7 +15,9 @@ use distrilock_engine::limits::{POOL_QUEUE_MAX, QUERIES_MAX, QUEUE_MAX};
 use distrilock_engine::{Answer, DeadlockKind, Mode};
 use distrilock_protocol::limits::FRAME_BYTES_MAX;
 use distrilock_protocol::name::LockName;
-use distrilock_protocol::v1::{CauseWord, ErrorWord, Grant, Grants, LockDelay, ModeWord, Pause, Reply, held_around};
+use distrilock_protocol::v1::{
+    CONNECT_AGAIN, CauseWord, ErrorWord, Grant, Grants, LockDelay, ModeWord, Pause, Reply, held_around,
+};
 
 /// How many paused members a refusal names.
 const NAMED_MAX: usize = 3;
@@ -151,10 +153,10 @@ impl Session {
             return Refused::new(ErrorWord::Closing, message);
         }
         if self.shared.locks.is_ending() {
-            return Refused::new(ErrorWord::Closing, "the daemon stops; connect again");
+            return Refused::new(ErrorWord::Closing, format!("the daemon stops{CONNECT_AGAIN}"));
         }
         // The cause may be gone by now: the host is allowed again, or draining is called off.
-        Refused::new(ErrorWord::Closing, "the daemon has ended the wait; connect again")
+        Refused::new(ErrorWord::Closing, format!("the daemon has ended the wait{CONNECT_AGAIN}"))
     }
 
     /// The refusal of a request that its pool could never grant.
