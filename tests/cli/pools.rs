@@ -1,5 +1,7 @@
 //! The command with pools: what a job is given, what people are shown, and what is refused.
 
+use distrilock_client::Change;
+use distrilock_client::blocking::Client;
 use distrilock_testing::{DISTRILOCK, Daemon, Ended, Running, Scripted, V1, command, ended, eventually};
 use serde_json::{Value, json};
 
@@ -38,6 +40,17 @@ fn holding(daemon: &Daemon, options: &str) -> Running {
     let running = Running::start(command(&daemon.tcp(), &words(options, &["sh", "-c", "echo held; exec sleep 1001"])));
     running.says("held");
     running
+}
+
+/// A program removes one member, and the pool keeps the others.
+#[test]
+fn the_library_removes_one_member() {
+    let daemon = daemon();
+    let client = Client::connect(&[daemon.tcp().parse().unwrap()]).unwrap();
+    client.configure([Change::remove_member("rig", "rig2")]).unwrap();
+    let members = client.settings_of("rig").unwrap().unwrap().members;
+    let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
+    assert_eq!(names, ["rig1", "rig3"]);
 }
 
 /// A job finds its members and their values, or its slots, whether the pool is its name or a

@@ -71,3 +71,26 @@ impl Detail {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::pool::Member;
+
+    /// A detail has a share's slots, or the names of its members without their labels.
+    #[test]
+    fn a_detail_shows_a_share() {
+        let shown = |share: &Share| serde_json::to_value(Detail::of_share("7".to_owned(), share)).unwrap();
+        let mut slots = Share::wanted(3, Labels::new());
+        slots.ranges = vec![(0, 1), (4, 2)];
+        assert_eq!(shown(&slots), json!({"session": "7", "take": 3, "ranges": [[0, 1], [4, 2]]}));
+
+        let labels = Labels::from([("board".to_owned(), "rpi4".to_owned())]);
+        let mut members = Share::wanted(1, labels.clone());
+        members.members.push(Member::new("rig2".to_owned(), labels));
+        let expected = json!({"session": "7", "take": 1, "where": {"board": "rpi4"}, "members": ["rig2"]});
+        assert_eq!(shown(&members), expected);
+    }
+}
