@@ -1,5 +1,7 @@
 //! TLS with the package: the commands of the manual, reloads, and a key that systemd passes.
 
+use std::net::TcpStream;
+
 use distrilock_testing::eventually;
 
 use crate::guest::{self, SERVICE, attempt, main_pid, sh};
@@ -44,4 +46,27 @@ pub(crate) fn by_the_manual(report: &Report) {
     sh(&format!("systemctl daemon-reload && systemctl restart {SERVICE}"));
     let (done, said) = at_client(connect);
     report.check("systemd passes the key", done && said.ends_with("done"), said);
+    late_address(report);
+}
+
+/// Each socket for TLS is restricted to an address that the host does not have yet.
+fn late_address(report: &Report) {
+    const ADDRESS: &str = "192.0.2.2";
+    let sockets = [("distrilock-tls.socket", 40802), ("distrilock-wss.socket", 40803)];
+    sh(&format!("systemctl stop distrilock.socket {SERVICE}"));
+    for (socket, port) in sockets {
+        let folder = format!("/etc/systemd/system/{socket}.d");
+        sh(&format!(
+            "mkdir {folder} && cd {folder} && printf '%s\\n' [Socket] ListenStream={{,{ADDRESS}:{port}}} >one.conf"
+        ));
+    }
+    sh("systemctl daemon-reload && systemctl start distrilock.socket");
+    for (socket, _) in sockets {
+        let (is_started, said) = attempt(&format!("systemctl start {socket}"));
+        report.check(&format!("{socket} starts before its address is there"), is_started, said);
+    }
+    sh(&format!("ip addr add {ADDRESS}/32 dev lo"));
+    for (socket, port) in sockets {
+        report.check(&format!("then {socket} takes connections"), TcpStream::connect((ADDRESS, port)).is_ok(), "");
+    }
 }
