@@ -248,7 +248,7 @@ impl Lab<'_> {
         stays_off("after the mask");
         let (status, text) = shell(host, "PATH=$PATH:/sbin:/bin apt-get install -y /lab/next.deb");
         let is_upgraded = status == Some(0) && text.contains("Setting up distrilock");
-        report.check("apt upgrades a masked daemon", is_upgraded, text);
+        report.check("apt upgrades a masked daemon, without an error", is_upgraded && !text.contains("Failed"), text);
         stays_off("after an upgrade");
         // A boot starts the enabled sockets through this target.
         host.must("systemctl start sockets.target");
