@@ -83,6 +83,10 @@ fi
 
 %files
 %config(noreplace) /etc/default/distrilock
+# The package does not need needrestart, and so owns its directories too.
+%dir /etc/needrestart
+%dir /etc/needrestart/conf.d
+%config(noreplace) /etc/needrestart/conf.d/distrilock.conf
 /usr/bin/distrilock
 /usr/sbin/distrilockd
 /usr/lib/systemd/catalog/*

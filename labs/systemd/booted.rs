@@ -67,6 +67,12 @@ pub(crate) fn plain_hosts<const N: usize>(
     hosts
 }
 
+/// How many suites this run uses.
+pub(crate) fn suite_count() -> usize {
+    let (_, trees) = scratch_and_trees();
+    trees.len()
+}
+
 fn scratch_and_trees() -> (PathBuf, Vec<PathBuf>) {
     let mut arguments = env::args_os().skip(3).map(PathBuf::from);
     let scratch = arguments.next().expect("the host's side says where everything is");

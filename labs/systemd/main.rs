@@ -25,6 +25,7 @@ mod leave;
 mod load;
 mod machine;
 mod mounts;
+mod needrestart;
 mod nodes;
 mod one_daemon;
 mod outside;
@@ -90,6 +91,7 @@ const SCENARIOS: &[Scenario] = &[
 const OUTSIDE: &[Scenario] = &[
     Scenario { name: "work", run: work::jobs_take_turns },
     Scenario { name: "singleton", run: singleton::two_hosts },
+    Scenario { name: "needrestart", run: needrestart::upgrades },
     Scenario { name: "one-daemon", run: one_daemon::by_the_guide },
 ];
 

@@ -11,8 +11,8 @@ use crate::report::Report;
 /// The maximum exposure that `systemd-analyze security` may find in a service, in tenths.
 fn exposure_max(service: &str) -> Option<u32> {
     match service {
-        // It calls systemctl, and nothing else.
-        "distrilock-yield@.service" => None,
+        // They call systemctl, and nothing else.
+        "distrilock-yield@.service" | "distrilock-yield-if-stopped@.service" => None,
         // It needs the network, to reach the daemon.
         "distrilock-hold@.service" => Some(20),
         _ => Some(5),
@@ -65,6 +65,14 @@ pub(crate) fn comes_and_goes(report: &Report) {
     report.check("purged: nothing is left", left.is_empty(), left.join(" "));
     let (known, said) = attempt("dpkg-query -s distrilock");
     report.check("purged: dpkg does not know it", !known, said);
+
+    // A mask outlasts a purge, and may also come before the first installation.
+    sh(&format!("systemctl mask {}", SOCKETS.join(" ")));
+    for package in ["distrilock", "next"] {
+        let said = sh(&format!("apt-get install -y -qq /lab/{package}.deb"));
+        let errors: Vec<&str> = said.lines().filter(|line| line.contains("Failed") || line.contains("error")).collect();
+        report.check("masked: apt prints no error", errors.is_empty(), errors.join(" "));
+    }
 }
 
 /// What systemd and the user tools leave.

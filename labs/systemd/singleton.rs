@@ -10,9 +10,9 @@ use serde_json::json;
 use crate::booted;
 use crate::report::Report;
 
-/// The service is on one host; then its daemon is killed, the lock's unit is restarted and its
-/// process killed, somebody takes the lock away, the service fails, a daemon is killed together
-/// with its keeper, and the host goes down.
+/// The service is on one host; then it is restarted, is stopped and ends, its daemon is killed, the
+/// lock's unit is restarted and its process killed, somebody takes the lock away, the service
+/// fails, a daemon is killed together with its keeper, and the host goes down.
 pub(crate) fn two_hosts(report: &Report) {
     let (hosts, _) = booted::two_hosts("singleton", report);
     let [a, b] = &hosts;
@@ -20,11 +20,6 @@ pub(crate) fn two_hosts(report: &Report) {
     set_up(a, STOP_SECONDS);
     eventually_on(a);
     set_up(b, STOP_SECONDS);
-    // A unit is also "activating" in the pause before its restart.
-    let waits = |host: &Container| {
-        let shown = host.must(&format!("systemctl show -p SubState -p StatusText {HOLD}"));
-        shown.lines().any(|line| line == "SubState=start") && shown.contains("StatusText=waiting for web-leader")
-    };
     let mut said = String::new();
     eventually("the other one waits, and says for whom", || {
         said = b.must(&format!("systemctl show -P StatusText {HOLD}"));
@@ -41,6 +36,26 @@ pub(crate) fn two_hosts(report: &Report) {
     let check = |what: &str, from: &Container, to: &Container, event: &str| {
         check_event(what, from, to, &|| drop(from.must(event)));
     };
+    // Each host has another version of systemd.
+    for (from, to) in [(a, b), (b, a)] {
+        eventually("the next host waits", || waits(to));
+        restarts_in_place(report, from);
+        // This cancels the start that is queued there.
+        to.must(&format!("systemctl stop {SERVICE}"));
+        check("the service is stopped", from, to, &format!("systemctl stop {SERVICE}"));
+    }
+    for (from, to) in [(a, b), (b, a)] {
+        check("the service ends cleanly", from, to, &format!("systemctl kill --kill-whom=main {SERVICE}"));
+    }
+    for (from, to) in [(a, b), (b, a)] {
+        // The lock's unit stays active for as long as this other service needs to stop.
+        from.must(&format!("systemd-run -q -p BindsTo={HOLD} -p After={HOLD} -p 'ExecStop=sleep 1' sleep infinity"));
+        check("the lock's unit is stopped", from, to, &format!("systemctl stop {HOLD}"));
+        await_yield(from);
+        let state = from.must(&format!("systemctl show -P ActiveState {HOLD}"));
+        report.check("it stays stopped", state.trim() == "inactive", state.trim());
+        from.must(&format!("systemctl start --no-block {HOLD}"));
+    }
     let process = || a.must(&format!("systemctl show -P MainPID {SERVICE}"));
     let before = process();
     a.must("systemctl restart distrilock.service && distrilock ping");
@@ -61,6 +76,33 @@ pub(crate) fn two_hosts(report: &Report) {
     check("the host goes down", a, b, "systemctl poweroff");
 }
 
+/// Whether the host waits for the lock. Its unit is "activating" before a restart too.
+pub(crate) fn waits(host: &Container) -> bool {
+    let shown = host.must(&format!("systemctl show -p SubState -p StatusText {HOLD}"));
+    shown.lines().any(|line| line == "SubState=start") && shown.contains("StatusText=waiting for web-leader")
+}
+
+/// The host keeps the lock over a restart of the service, by hand or by `Restart=`.
+fn restarts_in_place(report: &Report, host: &Container) {
+    const DROP_IN: &str = "/etc/systemd/system/web.service.d/restart.conf";
+    let invocation = |unit: &str| host.must(&format!("systemctl show -P InvocationID {unit}"));
+    host.must(&format!("printf '[Service]\\nRestart=always\\nRestartSec=1\\n' >{DROP_IN} && systemctl daemon-reload"));
+    for verb in ["restart", "kill --kill-whom=main"] {
+        let (hold, service) = (invocation(HOLD), invocation(SERVICE));
+        host.must(&format!("systemctl {verb} {SERVICE}"));
+        eventually("the service runs again", || invocation(SERVICE) != service && host.is_active(SERVICE));
+        await_yield(host);
+        let stays = host.is_active(SERVICE) && invocation(HOLD) == hold;
+        report.check(&format!("systemctl {verb}: the service is restarted in place"), stays, "");
+    }
+    host.must(&format!("rm {DROP_IN} && systemctl daemon-reload"));
+}
+
+/// Waits until the units that pass the lock on have done whatever they are going to do.
+fn await_yield(host: &Container) {
+    eventually("nothing yields", || host.must("systemctl list-jobs --no-legend 'distrilock-yield*'").trim().is_empty());
+}
+
 /// Takes the lock away through the host's daemon.
 fn kick(host: &Container) {
     let mut administrator = V1::connect(&format!("unix:{}", host.path("/run/distrilock/distrilock.sock").display()));
@@ -69,4 +111,4 @@ fn kick(host: &Container) {
 }
 
 /// A short time to stop, for a short test.
-const STOP_SECONDS: Option<u32> = Some(1);
+pub(crate) const STOP_SECONDS: Option<u32> = Some(1);

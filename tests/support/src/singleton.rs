@@ -20,13 +20,11 @@ ExecStart=/bin/sh -c 'trap "test -e /run/stubborn || exit 0" TERM; until test -e
 WantedBy=multi-user.target
 "#;
 
-/// The only block of the page in this language.
-fn block(language: &str) -> &'static str {
+/// The `N` blocks of the page in this language.
+fn blocks<const N: usize>(language: &str) -> [&'static str; N] {
     let fence = format!("```{language}\n");
-    let mut blocks = PAGE.split(&fence).skip(1).filter_map(|rest| rest.split("```").next());
-    let block = blocks.next().expect("the page has such a block");
-    assert!(blocks.next().is_none(), "the page has one block of {language}");
-    block
+    let blocks: Vec<&str> = PAGE.split(&fence).skip(1).filter_map(|rest| rest.split("```").next()).collect();
+    blocks.try_into().expect("the page has that many blocks")
 }
 
 /// The time to stop in the page's drop-in.
@@ -41,7 +39,8 @@ pub fn set_up(system: &Container, stop_seconds: Option<u32>) {
         fs::write(path, text).expect("memory is left");
     };
     write("/etc/systemd/system/web.service", UNIT);
-    let mut drop_in = block("ini").to_owned();
+    let [drop_in, lock_drop_in] = blocks("ini");
+    let mut drop_in = drop_in.to_owned();
     if let Some(seconds) = stop_seconds {
         let options = format!("DISTRILOCK_HOLD_OPTIONS=\"--kill-after {seconds}\"\n");
         write("/etc/default/distrilock-hold-web-leader", &options);
@@ -49,9 +48,12 @@ pub fn set_up(system: &Container, stop_seconds: Option<u32>) {
         drop_in = drop_in.replace(STOP, &format!("TimeoutStopSec={seconds}s"));
     }
     system.must("systemctl daemon-reload && systemctl enable --now web.service");
-    let path = drop_in.lines().next().and_then(|line| line.strip_prefix("# ")).expect("it says where it belongs");
-    write(path, &drop_in);
-    system.must(&format!("set -ex\n{}", block("sh")));
+    for text in [drop_in.as_str(), lock_drop_in] {
+        let path = text.lines().next().and_then(|line| line.strip_prefix("# ")).expect("it says where it belongs");
+        write(path, text);
+    }
+    let [commands] = blocks("sh");
+    system.must(&format!("set -ex\n{commands}"));
 }
 
 /// How the service moved.

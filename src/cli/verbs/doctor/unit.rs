@@ -130,13 +130,13 @@ fn check_order(service: &str, lock: &str, after: &[&str]) -> Finding {
 
 fn check_start(service: &str, lock: &str, wanted_by: &[&str]) -> Finding {
     const WHY: &str = "when this host gets the lock, the service has to start by itself";
-    let remedy = format!("set WantedBy={lock} in [Install], and run systemctl reenable {service}");
     if !wanted_by.contains(&lock) {
+        let remedy = format!("add Wants={service} to [Unit] in a drop-in of {lock}, and run systemctl daemon-reload");
         return Finding::warning("start", WHY, format!("{lock} does not start {service}"), remedy);
     }
     if let Some(target) = wanted_by.iter().find(|name| name.ends_with(".target")) {
         let found = format!("{target} wants {service} as well, and is reached only on the host that has the lock");
-        return Finding::warning("start", WHY, found, format!("{remedy}; WantedBy= without a value removes others"));
+        return Finding::warning("start", WHY, found, format!("run systemctl disable {service}, and check again"));
     }
     Finding::ok("start", WHY, "by the lock")
 }
