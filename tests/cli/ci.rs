@@ -147,13 +147,38 @@ fn gitlabs_shell_is_found_through_a_wrapper() {
     assert_stops_in_peace(&daemon, &job, "TERM");
 }
 
-/// CMD can write more than a pipe holds after the runner has stopped reading.
+/// The runner closes the log, and only then ends the step. CMD can write more than a pipe holds.
 #[test]
-fn output_without_a_reader_does_not_end_the_job() {
+fn output_without_a_reader_does_not_end_a_cancelled_job() {
     let (daemon, directory) = (Daemon::start(), TempDir::new().unwrap());
-    let mut shell = step(&daemon, "$D run --ci x -c 'seq 99999 && seq 99999 >&2 && echo saved >f' 2>&1 | true; cat f");
+    let file = |name: &str| directory.path().join(name);
+    let job = "trap 'seq 99999 && seq 99999 >&2 && touch saved; exit' TERM; echo ready; \
+               until [ -e closed ]; do sleep 0.02; done; echo lost; touch written; while :; do sleep 0.02; done";
+    fs::write(file("job"), job).unwrap();
+    let script = "mkfifo log; { read line; exec <&-; touch closed; } <log & exec $D run --ci x sh job >log 2>&1";
+    let mut shell = step(&daemon, script);
     shell.current_dir(directory.path());
-    assert_eq!(ended(shell).out, "saved\n");
+    let mut running = Running::start(shell);
+    eventually("it has written to the closed log", || file("written").exists());
+    running.signal(Signal::SIGKILL);
+    running.end();
+    running.tree.goes();
+    assert!(file("saved").exists());
+}
+
+/// Nobody cancels the job, but its reader ends. CMD gets SIGPIPE, whether it writes for ever or
+/// would soon have succeeded, and its other stream stays open.
+#[test]
+fn a_job_that_is_still_wanted_gets_the_broken_pipe() {
+    let daemon = Daemon::start();
+    let mut jobs = [("yes", "head -1"), ("seq 999999", "false")].map(|(writer, reader)| {
+        let script = format!("$D run --ci -s x -c '{writer}; echo status $? >&2' | {reader}");
+        Running::start(step(&daemon, &script))
+    });
+    for job in &mut jobs {
+        assert_eq!(job.end().err, "status 141\n");
+    }
+    assert_eq!(peek(&daemon)["locked"], false);
 }
 
 /// Arguments, streams, statuses and the other options work as they do without --ci.

@@ -1,19 +1,21 @@
 //! The relay: starts the launcher in a session of its own, and tells the step how it ended. It
-//! copies the run's output, so that CMD's writes do not fail when the runner stops reading. The
+//! copies the run's output, so that CMD's writes do not fail when a cancel closes the log. The
 //! module `ci` has a diagram of these processes.
 
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
+use std::time::Duration;
 
-use nix::poll::PollTimeout;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl::set_name;
 use nix::sys::signal::Signal;
 use nix::unistd::{chdir, setsid};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::stream::{PIPE_BYTES_MAX, Stream, is_same_file};
+use crate::base::timeout_scale::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::lock::connect::block_on;
 use crate::cli::process::exec::{close_inherited, open_descriptors, take_inherited};
@@ -27,8 +29,13 @@ use crate::cli::verbs::run::launcher::readable;
 use crate::cli::verbs::run::no_fork::empty_stdin;
 use crate::cli::verbs::run::step_link::ENDED;
 
-/// How often the size of a terminal is copied. SIGWINCH does not reach the relay's session.
-const SIZE_INTERVAL_MS: u16 = 500;
+/// How often the size of a terminal is copied, since SIGWINCH does not reach the relay's session,
+/// and how often a stream without a reader looks for the step's end.
+const CHECK_INTERVAL_MS: u16 = 200;
+
+/// How long a step may take to end, beyond the runner's cancel delay. A runner may end the reader
+/// of a pipeline just before it signals the step.
+const STEP_END_TIME: Duration = Duration::from_secs(1);
 
 /// Starts the relay as an orphan: Jenkins signals all descendants of a step. Returns the exit
 /// status.
@@ -70,12 +77,18 @@ fn relay(step: StepArguments, line: &[OsString]) -> io::Result<()> {
     close_inherited(&inherited);
     empty_stdin()?;
     let _ = chdir("/");
+    let cancel_shows_within = step.cancel_delay + stretched(STEP_END_TIME);
     let mut buffer = vec![0; PIPE_BYTES_MAX];
     loop {
         // Signals only wake us up. The reader also takes TERM, INT and the others that a run passes
         // on, so those do not end the relay.
         while signals.next()?.is_some() {}
         let event = children::next_event()?;
+        if streams.iter().any(Stream::is_waiting) && has_step_ended(&to_step) {
+            streams.iter_mut().for_each(Stream::step_ended);
+        }
+        // The job is still wanted, so its reader has gone for a reason that CMD has to learn of.
+        streams.retain(|stream| !stream.has_waited_for(cancel_shows_within));
         // All that CMD wrote is in the log before the step ends.
         streams.retain_mut(|stream| stream.copy(&mut buffer));
         match event {
@@ -84,14 +97,22 @@ fn relay(step: StepArguments, line: &[OsString]) -> io::Result<()> {
             ChildEvent::NoChildren if streams.is_empty() => return Ok(()),
             _ => {
                 // `readable` takes a fixed number of descriptors, and there are at most two
-                // streams. The signals fill the place of a missing one.
-                let source = |index: usize| streams.get(index).map_or(signals.as_fd(), Stream::as_fd);
-                let has_terminal = streams.iter().any(Stream::is_terminal);
-                let timeout = if has_terminal { SIZE_INTERVAL_MS.into() } else { PollTimeout::NONE };
+                // streams. The signals fill the place of one that is missing or waits.
+                let source = |index: usize| match streams.get(index) {
+                    Some(stream) if !stream.is_waiting() => stream.as_fd(),
+                    _ => signals.as_fd(),
+                };
+                let needs_checks = streams.iter().any(|stream| stream.is_terminal() || stream.is_waiting());
+                let timeout = if needs_checks { CHECK_INTERVAL_MS.into() } else { PollTimeout::NONE };
                 readable([signals.as_fd(), source(0), source(1)], timeout)?;
             }
         }
     }
+}
+
+/// The step is the only reader of this pipe, and a pipe without one reports POLLERR (poll(2)).
+fn has_step_ended(to_step: &File) -> bool {
+    poll(&mut [PollFd::new(to_step.as_fd(), PollFlags::empty())], PollTimeout::ZERO) == Ok(1)
 }
 
 /// Returns the streams to copy. If stdout and stderr are one pipe or terminal, they stay one, and

@@ -1,13 +1,23 @@
 //! [`Stream`] carries the run's output to the CI runner. The run writes to a pipe or a
 //! pseudo-terminal of the relay, which stays open when the runner closes its own.
 //!
-//! Output without a reader is dropped, so CMD gets neither SIGPIPE nor EIO. The pseudo-terminal has
-//! the size of the step's terminal. CMD cannot read keys from it, and its stdin is unchanged.
+//! A pipe loses its reader when the runner cancels the job, but also when `head` has seen enough or
+//! `gzip` has failed. Only the step's end shows a cancel, and it may come some seconds later. So
+//! the stream stops reading for that long, and CMD waits as it would for a slow reader:
+//!
+//! ```text
+//! Copying --a write fails--> Waiting --the step ends--> Dropping: CMD can clean up in peace
+//!                               '-----the step goes on--> closed: CMD gets SIGPIPE
+//! ```
+//!
+//! Output for a closed terminal is always dropped. The pseudo-terminal has the size of the step's
+//! terminal. CMD cannot read keys from it, and its stdin is unchanged.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -33,11 +43,20 @@ enum Kind {
     Terminal,
 }
 
+/// The states of the diagram above.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Flow {
+    Copying,
+    Waiting { since: Instant },
+    Dropping,
+}
+
 /// One output stream: the relay reads `source`, which the run writes to, and writes to `target`.
 pub(super) struct Stream {
     source: File,
     target: File,
     kind: Kind,
+    flow: Flow,
 }
 
 impl Stream {
@@ -50,14 +69,14 @@ impl Stream {
         if file_type.is_fifo() || file_type.is_socket() {
             let (reader, writer) = io::pipe()?;
             let source = File::from(OwnedFd::from(reader));
-            return Ok(Some((Self { source, target, kind: Kind::Pipe }, writer.into())));
+            return Ok(Some((Self { source, target, kind: Kind::Pipe, flow: Flow::Copying }, writer.into())));
         }
         if !target.is_terminal() || terminal_use == TerminalUse::Direct {
             return Ok(None);
         }
         match open_terminal_like(&target) {
             Ok((source, writer)) => {
-                let stream = Self { source, target, kind: Kind::Terminal };
+                let stream = Self { source, target, kind: Kind::Terminal, flow: Flow::Copying };
                 stream.copy_size();
                 Ok(Some((stream, writer.into())))
             }
@@ -76,15 +95,33 @@ impl Stream {
         self.kind == Kind::Terminal
     }
 
-    /// Copies what has arrived, or drops it if the reader is gone. Returns false at the end. A pipe
-    /// is read only once, so `buffer` must have `PIPE_BYTES_MAX` bytes to take all of it.
+    /// Whether the reader is gone, and nobody knows yet whether that was a cancel.
+    pub(super) fn is_waiting(&self) -> bool {
+        matches!(self.flow, Flow::Waiting { .. })
+    }
+
+    pub(super) fn has_waited_for(&self, time: Duration) -> bool {
+        matches!(self.flow, Flow::Waiting { since } if since.elapsed() >= time)
+    }
+
+    /// The step has ended. If the reader is gone, all further output is dropped.
+    pub(super) fn step_ended(&mut self) {
+        if self.is_waiting() {
+            self.flow = Flow::Dropping;
+        }
+    }
+
+    /// Copies or drops what has arrived. Returns false at the end. A pipe is read only once, so
+    /// `buffer` must have `PIPE_BYTES_MAX` bytes to take all of it.
     pub(super) fn copy(&mut self, buffer: &mut [u8]) -> bool {
         self.copy_size();
         let mut copied_bytes = 0;
-        while readable([self.source.as_fd()], PollTimeout::ZERO) == Ok([true]) {
+        while !self.is_waiting() && readable([self.source.as_fd()], PollTimeout::ZERO) == Ok([true]) {
             // A pseudo-terminal reports its end as EIO.
             let Ok(count @ 1..) = self.source.read(buffer) else { return false };
-            self.write_or_drop(&buffer[..count]);
+            if self.flow == Flow::Copying && self.write_all(&buffer[..count]).is_err() && self.kind == Kind::Pipe {
+                self.flow = Flow::Waiting { since: Instant::now() };
+            }
             copied_bytes += count;
             // A background process that writes without a pause must not hold up the run's status.
             if self.kind == Kind::Pipe || copied_bytes >= TERMINAL_BYTES_MAX {
@@ -94,7 +131,7 @@ impl Stream {
         true
     }
 
-    fn write_or_drop(&self, mut left: &[u8]) {
+    fn write_all(&self, mut left: &[u8]) -> Result<(), Errno> {
         while !left.is_empty() {
             match write(&self.target, left) {
                 Ok(written) => left = &left[written..],
@@ -102,9 +139,10 @@ impl Stream {
                 Err(Errno::EAGAIN | Errno::EINTR) => {
                     let _ = poll(&mut [PollFd::new(self.target.as_fd(), PollFlags::POLLOUT)], PollTimeout::NONE);
                 }
-                Err(_) => break,
+                Err(errno) => return Err(errno),
             }
         }
+        Ok(())
     }
 
     /// Gives our terminal the size of the runner's. Once that is closed, the last size stays.
