@@ -181,6 +181,33 @@ fn a_job_that_is_still_wanted_gets_the_broken_pipe() {
     assert_eq!(peek(&daemon)["locked"], false);
 }
 
+/// A deployment leaves an agent behind, which has closed its descriptors. Its own log names the
+/// agent and the remedy, and so does that of the next one. With the remedy, nothing is said.
+#[test]
+fn both_logs_name_the_agent_that_keeps_the_lock() {
+    let daemon = Daemon::start();
+    let deploy = |options: &str| {
+        let agent = r#"for n in $(ls /proc/$$/fd); do eval "exec $n>&-"; done; exec sleep 1001"#;
+        let job = r#"bash -c "$AGENT" & until grep -qx sleep /proc/$!/comm; do :; done"#;
+        let mut shell = step(&daemon, &format!("$D run --ci {options} x -c '{job}'; echo status $? >&2"));
+        shell.env("AGENT", agent);
+        let running = Running::start(shell);
+        eventually("the step has ended", || running.err().ends_with("status 0\n"));
+        running
+    };
+    let with_remedy = deploy("-o");
+    assert_eq!(with_remedy.err(), "status 0\n");
+    let first = deploy("");
+    let agent = first.tree.waits_for("sleep 1001");
+    let kept = format!("the lock is kept by sleep (pid {agent}, detached); ");
+    assert!(first.err().contains(&format!("{kept}to release it when the command ends, add -o")), "{}", first.err());
+    eventually("the daemon knows", || ended(command(&daemon.tcp(), &["who", "x"])).out.contains("kept by sleep"));
+    let mut next = Running::start(step(&daemon, "CI=true $D run --ci x true"));
+    eventually("its log says why", || next.err().contains(&format!("its command has ended, and {kept}give -o")));
+    kill(agent, Signal::SIGTERM).unwrap();
+    assert_eq!(next.end().code(), 0);
+}
+
 /// Arguments, streams, statuses and the other options work as they do without --ci.
 #[test]
 fn the_run_is_otherwise_the_same() {

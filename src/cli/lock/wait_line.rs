@@ -46,7 +46,18 @@ pub(super) fn describe(peeked: WithDelay<Peeked>, waited: Duration, age_ms: u64)
         (None, None) => String::new(),
     };
     let age = if age_ms < OLD_MS { String::new() } else { format!(" (checked {} ago)", output::duration(age_ms)) };
-    format!("waiting for {} for {waited}{place}{age}{holder}", shown(&lock.lock))
+    let left_behind = describe_left_behind(&lock).unwrap_or_default();
+    format!("waiting for {} for {waited}{place}{age}{holder}{left_behind}", shown(&lock.lock))
+}
+
+/// What keeps the lock for the holder that the line names, if its command has ended.
+fn describe_left_behind(lock: &LockView) -> Option<String> {
+    let holder = lock.first_holder()?;
+    if holder.background.iter().any(|process| Some(process.pid) == holder.pid) {
+        return None;
+    }
+    // Nothing shows whether those processes need the lock: ssh-agent may keep its descriptors.
+    Some(format!("; {}; give -o to a run that starts an agent", sessions::kept_by(holder)?))
 }
 
 /// The place in the whole queue or, if the daemon does not know that, in its own.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{delay, output, pause, restrictions};
 use crate::cli::options::names::shown;
 use crate::explain::{Claimant, LockView, Reserved};
-use distrilock_client::{ModeWord, Peeked, SessionInfo};
+use distrilock_client::{BackgroundProcess, ModeWord, Peeked, SessionInfo};
 use distrilock_protocol::want::rank;
 
 /// A session for people: its name, what else is known about it, and since when it holds or waits.
@@ -215,13 +215,21 @@ pub(crate) fn lock_to_json(lock: &LockView) -> Value {
     object
 }
 
-/// The processes that keep a lock after its holder's command has ended, if any do. Not escaped.
-pub(crate) fn background_of(holder: &Claimant) -> Option<String> {
-    if holder.background.is_empty() {
+/// Says which processes keep a lock for its holder, if it has named any. Not escaped.
+pub(crate) fn kept_by(holder: &Claimant) -> Option<String> {
+    // A holder with `lock --fd` lists its script too, for as long as that runs.
+    let is_running = holder.background.iter().any(|process| Some(process.pid) == holder.pid);
+    let ended = if is_running { "" } else { "its command has ended, and " };
+    Some(format!("{ended}the lock is kept by {}", background_processes(&holder.background)?))
+}
+
+/// `None` if there are none. Not escaped.
+pub(crate) fn background_processes(background: &[BackgroundProcess]) -> Option<String> {
+    if background.is_empty() {
         return None;
     }
     let mut processes = Vec::new();
-    for process in &holder.background {
+    for process in background {
         let name = if process.name.is_empty() { "a process" } else { &process.name };
         let detached = if process.detached { ", detached" } else { "" };
         processes.push(format!("{name} (pid {}{detached})", process.pid));

@@ -230,12 +230,8 @@ fn add_holder(name: &str, holder: &Claimant, depth: Depth, lines: &mut Vec<Strin
     if depth == Depth::Full {
         lines.push(format!("  {}", details(holder)));
     }
-    let Some(processes) = sessions::background_of(holder) else { return };
-    // A holder with `lock --fd` lists its script too, for as long as that runs.
-    if holder.background.iter().any(|process| Some(process.pid) == holder.pid) {
-        lines.push(format!("  the lock is kept by {processes}"));
-    } else {
-        lines.push(format!("  its command has ended, and the lock is kept by {processes}"));
+    if let Some(kept_by) = sessions::kept_by(holder) {
+        lines.push(format!("  {kept_by}"));
     }
 }
 

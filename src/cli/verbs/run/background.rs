@@ -1,4 +1,5 @@
 //! Tells the daemon which processes keep the lock after CMD has ended, so that `who` can name them.
+//! Under `--ci`, the job's log names them too: the runner cannot end them, as it would otherwise.
 //!
 //! A process is *detached* if it has closed the job's copy of the connection, as gpg-agent closes
 //! all descriptors. It would not keep a lock of flock(1), so its user probably does not expect it
@@ -18,6 +19,7 @@ use crate::base::spawn;
 use crate::cli::options::RunOptions;
 use crate::cli::process::descendants::descendants;
 use crate::cli::process::process_list::ProcessHandle;
+use crate::cli::text::{output, sessions};
 use distrilock_client::{BackgroundProcess, Client};
 use distrilock_protocol::limits::BACKGROUND_PROCESSES_MAX;
 
@@ -29,16 +31,19 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct BackgroundReports(JoinHandle<()>);
 
+/// Prints which processes keep the lock, unless they have all ended by now.
+pub(super) fn announce(lock: &GuardedLock, options: &RunOptions) {
+    if let Some(processes) = sessions::background_processes(&Reporter::new(lock, options).processes()) {
+        output::message(&output::escaped(&format!(
+            "the command has ended, but the lock is kept by {processes}; to release it when the command ends, add -o"
+        )));
+    }
+}
+
 impl BackgroundReports {
     /// Starts to report. Call this before the guard leaves the job's session.
     pub(super) fn start(lock: &GuardedLock, options: &RunOptions) -> Self {
-        let client = lock.acquired.client.clone();
-        let mut connection = None;
-        if lock.job_inherits_connection {
-            connection = fs::read_link(format!("/proc/self/fd/{}", client.connection().as_raw_fd())).ok();
-        }
-        let reporter = Reporter { client, connection, guard: ProcessHandle::this(), hides_names: options.no_argv };
-        Self(spawn::task(reporter.run()))
+        Self(spawn::task(Reporter::new(lock, options).run()))
     }
 
     /// Ends the task, and waits until it has let go of the client.
@@ -58,6 +63,15 @@ struct Reporter {
 }
 
 impl Reporter {
+    fn new(lock: &GuardedLock, options: &RunOptions) -> Self {
+        let client = lock.acquired.client.clone();
+        let mut connection = None;
+        if lock.job_inherits_connection {
+            connection = fs::read_link(format!("/proc/self/fd/{}", client.connection().as_raw_fd())).ok();
+        }
+        Self { client, connection, guard: ProcessHandle::this(), hides_names: options.no_argv }
+    }
+
     /// Reports less and less often. It repeats even an unchanged list, which a daemon forgets when
     /// it restarts.
     async fn run(self) {

@@ -284,7 +284,7 @@ impl Run<'_> {
         // If the holder is unknown, the job simply counts as running.
         let Ok(lock) = holders::peek(client, names, name).await else { return };
         let Some(holder) = lock.holders.first() else { return };
-        let Some(processes) = sessions::background_of(holder) else { return };
+        let Some(processes) = sessions::background_processes(&holder.background) else { return };
         let still_works = holder.background.iter().any(|process| !process.detached);
         if still_works {
             return;
