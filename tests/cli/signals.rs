@@ -4,7 +4,9 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use distrilock_testing::{DISTRILOCK, Daemon, Keyboard, PROMPT, Running, V1, command, eventually};
+use distrilock_testing::{
+    DISTRILOCK, Daemon, Keyboard, PROMPT, Running, V1, command, eventually, lacks_program, not_run,
+};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -53,6 +55,73 @@ fn ctrl_c_ends_the_script_around_us() {
     keyboard.press("echo status $?\n");
     keyboard.shows("status 130", 1);
     assert_eq!(keyboard.screen().matches("not reached").count(), 1, "only as it was typed");
+}
+
+/// Types a line that runs `script` with `shell`. `$JOB` catches SIGINT, and exits with `$STATUS`.
+fn type_script(daemon: &Daemon, shell: &str, script: &str) -> Keyboard {
+    let mut keyboard = Keyboard::with_shell(&daemon.tcp());
+    keyboard.press(
+        "export STATUS=20 JOB='trap \"exit $STATUS\" INT; echo works $((6*7)) >&2; while :; do sleep 0.02; done'\n",
+    );
+    keyboard.press(&format!("{shell} -c '{script}; echo went on with $?.'\n"));
+    keyboard
+}
+
+/// CMD catches Ctrl-C and fails, as rsync does. The script around it ends, as under flock(1),
+/// whichever group has the terminal.
+#[test]
+fn ctrl_c_that_cmd_catches_ends_the_script() {
+    let daemon = Daemon::start();
+    for shell in ["sh", "bash"] {
+        for script in
+            [r#"$D run x sh -c "$JOB""#, r#"$D run x sh -c "$JOB" >/dev/null"#, r#"$D run x $D run y sh -c "$JOB""#]
+        {
+            let mut keyboard = type_script(&daemon, shell, script);
+            keyboard.shows("works 42", 1);
+            keyboard.press("\x03");
+            keyboard.shows(PROMPT, 3);
+            keyboard.press("echo status $?\n");
+            keyboard.shows("status 130", 1);
+            assert_eq!(keyboard.screen().matches("went on").count(), 1, "{shell}: {:?}", keyboard.screen());
+        }
+    }
+}
+
+/// After Ctrl-C, the status stays CMD's if the run was typed at a prompt, or if CMD has succeeded.
+#[test]
+fn ctrl_c_that_cmd_catches_keeps_its_status() {
+    let daemon = Daemon::start();
+    let mut keyboard = type_script(&daemon, "sh", r#"trap "echo heard \$((6*7))" INT; STATUS=0 $D run x sh -c "$JOB""#);
+    keyboard.shows("works 42", 1);
+    keyboard.press("\x03");
+    keyboard.shows("heard 42", 1);
+    keyboard.shows("went on with 0.", 1);
+    keyboard.press("$D run x sh -c \"$JOB\"; echo status $?\n");
+    keyboard.shows("works 42", 2);
+    keyboard.press("\x03");
+    keyboard.shows("status 20", 1);
+}
+
+/// These would not reach a script under flock(1) either: a SIGINT for the run alone, one that
+/// timeout(1) sends to its own group, and Ctrl-C at the prompt of an interactive CMD.
+#[test]
+fn an_interrupt_for_cmd_alone_spares_the_script() {
+    let daemon = Daemon::start();
+    let keyboard = type_script(&daemon, "sh", r#"$D run x sh -c "$JOB""#);
+    keyboard.shows("works 42", 1);
+    kill(keyboard.waits_for(DISTRILOCK), Signal::SIGINT).unwrap();
+    keyboard.shows("went on with 20.", 1);
+
+    type_script(&daemon, "sh", "$D run x timeout -s INT 0.1 sleep 1001").shows("went on with 124.", 1);
+
+    let mut keyboard = type_script(&daemon, "sh", r#"PS1=inner$((6*7)) $D run x bash --norc --noediting -i"#);
+    keyboard.shows("inner42", 1);
+    keyboard.waits_for("lock-witness");
+    keyboard.press("\x03");
+    keyboard.shows("inner42", 2);
+    eventually("the witness has had it", || keyboard.shell.tree.find("lock-witness").is_none());
+    keyboard.press("exit 7\n");
+    keyboard.shows("went on with 7.", 1);
 }
 
 /// Ctrl-Z stops the job, the shell continues, and the lock stays held; fg gives CMD the terminal
@@ -124,6 +193,35 @@ fn the_terminal_on_demand() {
     keyboard.press("a line\n");
     keyboard.shows("got a line", 1);
     keyboard.shows(PROMPT, 2);
+}
+
+/// In a pipeline, a script asks a question behind a wrapper that blocks the terminal's signals and
+/// stops itself after its child, as runuser(1) does. The wrapper is CMD, or a command of CMD.
+#[test]
+fn the_terminal_on_demand_behind_a_wrapper() {
+    const WRAPPER: &str = "
+import os, signal, sys, time
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTIN, signal.SIGTTOU])
+child = os.posix_spawnp('sh', ['sh', '-c', sys.argv[1]], os.environ, setsigmask=[])
+while os.WIFSTOPPED(os.waitpid(child, os.WUNTRACED)[1]):
+    time.sleep(0.02)
+    os.kill(os.getpid(), signal.SIGSTOP)
+    os.kill(child, signal.SIGCONT)
+";
+    if let Some(why) = lacks_program("python3") {
+        return not_run(&why);
+    }
+    let (daemon, directory) = (Daemon::start(), tempfile::tempdir().unwrap());
+    std::fs::write(directory.path().join("wrapper"), WRAPPER).unwrap();
+    for asks in ["read a", "stty -echo; read a"] {
+        for command in [r#"python3 wrapper "$ASKS""#, r#"sh -c 'python3 wrapper "$ASKS"; true'"#] {
+            let mut keyboard = Keyboard::with_shell(&daemon.tcp());
+            keyboard.press(&format!("cd {}; export ASKS='{asks}; echo got $a'\n", directory.path().display()));
+            keyboard.press(&format!("$D run x {command} | cat; echo status $?\nyes\n"));
+            keyboard.shows("got yes", 1);
+            keyboard.shows("status 0", 1);
+        }
+    }
 }
 
 /// A self-erasing status line shows a wait, and who holds the lock. Ctrl-Z stops the wait, and

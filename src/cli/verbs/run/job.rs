@@ -10,7 +10,8 @@
 //! | Ctrl-Z stops CMD | [`Job::stopped`] | the user's job gets the terminal back, and stops |
 //! | `fg` continues the user's job | [`Job::resume`] | CMD gets the terminal, and continues |
 //! | somebody continues CMD directly | [`Job::continue_user_job`] | the user's job continues |
-//! | CMD ends | [`Job::ended`] | the user's job gets the terminal back |
+//! | CMD reads in a pipeline | [`Job::stopped`] | CMD's group gets the terminal |
+//! | CMD ends | [`Job::ended`] | the user's job gets the terminal back, and any Ctrl-C |
 //!
 //! `Job` also remembers which processes have been asked to end ([`Reached`]), since many programs
 //! abort their clean-up at a second signal. If the lock is lost just after a Ctrl-C, for example,
@@ -31,8 +32,8 @@ use super::children::{self, Ending};
 use super::exec_shim;
 use super::plan::RunPlan;
 use super::process_tree;
-use super::terminal::{Placement, Terminal};
-use super::witness::{Sweep, Witness};
+use super::terminal::{self, Placement, Terminal};
+use super::witness::{Interrupt, KeyWitness, Sweep};
 use crate::cli::lock::environment::LockEnvironment;
 use crate::cli::process::descendants::{Descendant, descendants};
 use crate::cli::process::exec::make_inheritable;
@@ -71,6 +72,14 @@ enum StoppedAlong {
     UserGroup,
 }
 
+/// Whether the user has pressed Ctrl-C. The key reaches only the group that has the terminal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CtrlC {
+    NotPressed,
+    ReachedCmdAlone,
+    ReachedUserJob,
+}
+
 /// CMD. It leads its own process group.
 pub(super) struct Job {
     pid: Pid,
@@ -87,7 +96,8 @@ pub(super) struct Job {
     /// What the exec shim reports until it has become CMD.
     shim_progress: Receiver,
     /// Shows a Ctrl-C that goes straight to CMD's group.
-    witness: Option<Witness>,
+    witness: Option<KeyWitness>,
+    ctrl_c: CtrlC,
     /// Shows, under `--ci`, whether somebody sends SIGTERM to every process.
     sweep: Sweep,
     /// The signals that have asked CMD to end.
@@ -139,6 +149,7 @@ impl Job {
             gate: Some(gate.into()),
             shim_progress: ready,
             witness: None,
+            ctrl_c: CtrlC::NotPressed,
             sweep: Sweep::Unwatched,
             asked_to_end: BTreeMap::new(),
             known: Vec::new(),
@@ -209,9 +220,7 @@ impl Job {
     pub(super) fn other_ended(&mut self, child: Pid, how: Ending) {
         if self.witness.as_ref().is_some_and(|witness| witness.is(child)) {
             self.witness = None;
-            if how == Ending::Signal(Signal::SIGINT) {
-                self.was_asked_to_end(Signal::SIGINT, Reached::Group);
-            }
+            self.key_witness_ended(how);
         }
         let is_sweep = self.sweep.child_ended(child, how);
         if is_sweep {
@@ -225,10 +234,28 @@ impl Job {
         if is_sweep {
             self.was_asked_to_end(Signal::SIGTERM, Reached::All);
         }
-        let witness_ending = self.witness.take().and_then(Witness::end);
-        if witness_ending == Some(Ending::Signal(Signal::SIGINT)) {
-            self.was_asked_to_end(Signal::SIGINT, Reached::Group);
+        if let Some(how) = self.witness.take().and_then(KeyWitness::end) {
+            self.key_witness_ended(how);
         }
+    }
+
+    fn key_witness_ended(&mut self, how: Ending) {
+        let Some(interrupt) = Interrupt::shown_by(how) else { return };
+        self.was_asked_to_end(Signal::SIGINT, Reached::Group);
+        if interrupt == Interrupt::ForUserJobToo && self.ctrl_c == CtrlC::NotPressed {
+            self.ctrl_c = CtrlC::ReachedCmdAlone;
+        }
+    }
+
+    /// The user has pressed Ctrl-C while the user's job had the terminal.
+    pub(super) fn ctrl_c_reached_user_job(&mut self) {
+        self.ctrl_c = CtrlC::ReachedUserJob;
+    }
+
+    /// Whether the user has pressed Ctrl-C, and the run is a part of a larger job, such as a
+    /// script. A command that was typed at a prompt leads its process group.
+    pub(super) fn has_interrupted_script(&self) -> bool {
+        self.ctrl_c != CtrlC::NotPressed && self.user_job.launcher != self.user_job.group
     }
 
     pub(super) fn pid(&self) -> Pid {
@@ -305,7 +332,8 @@ impl Job {
     /// CMD has stopped. If it wants the terminal and the user's job has it, CMD gets it and
     /// continues; otherwise the user's job stops, too.
     pub(super) fn stopped(&mut self, signal: Signal) {
-        if matches!(signal, Signal::SIGTTIN | Signal::SIGTTOU) && self.terminal_of(self.user_job.group).is_some() {
+        if self.terminal_of(self.user_job.group).is_some() && terminal::is_wanted_by(self.pid, signal) {
+            terminal::wait_until_stopped(self.pid);
             self.placement = Placement::Foreground;
             return self.resume();
         }
@@ -351,10 +379,10 @@ impl Job {
     }
 
     /// Gives CMD the terminal if the user's job has it. Ctrl-C then bypasses the guard, so a
-    /// [`Witness`] joins CMD's group first, unless CMD has ended or is known to have been asked to.
+    /// [`KeyWitness`] joins CMD's group first, unless CMD has ended or has been asked to.
     fn give_terminal(&mut self) {
         if self.witness.is_none() && !self.reaped && !self.has_been_asked_to_end() {
-            self.witness = Witness::start(self.pid);
+            self.witness = KeyWitness::start(self.pid);
         }
         if let Some(terminal) = self.terminal_of(self.user_job.group) {
             terminal.give_to(self.pid);
@@ -373,8 +401,11 @@ impl Job {
 
     /// CMD has ended, so the terminal is the user's again. If a key ended CMD, the signal also goes
     /// to the group in which CMD would have been without us, for example to the shell script that
-    /// the key is meant to end. Returns whether it was a key. The sender is not known, so any
-    /// SIGINT or SIGQUIT that ends CMD in the foreground counts as one.
+    /// the key is meant to end. So does a Ctrl-C that CMD has caught. That waits until now, since
+    /// the user's shell takes the terminal back when the script ends.
+    ///
+    /// Returns whether a key ended CMD. The sender is not known, so any SIGINT or SIGQUIT that ends
+    /// CMD in the foreground counts as one.
     pub(super) fn ended(&mut self, by: Option<Signal>) -> bool {
         self.reaped = true;
         self.end_witness();
@@ -382,6 +413,12 @@ impl Job {
         let by_key = self.placement == Placement::Foreground && matches!(by, Some(Signal::SIGINT | Signal::SIGQUIT));
         if by_key {
             let _ = killpg(self.user_job.group, by);
+        }
+        if self.ctrl_c == CtrlC::ReachedCmdAlone {
+            self.ctrl_c = CtrlC::ReachedUserJob;
+            if !by_key {
+                let _ = killpg(self.user_job.group, Signal::SIGINT);
+            }
         }
         by_key
     }
