@@ -1,4 +1,4 @@
-//! Reads the files of /proc that `process_list` and `descendants` rest on.
+//! Reads the files of /proc that `process_list` and `snapshot` rest on.
 //!
 //! The /proc that this process sees may belong to a PID namespace above its own, as in a sandbox
 //! that binds the host's (pid_namespaces(7)). A process then has two numbers. For one whose

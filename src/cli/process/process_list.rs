@@ -88,18 +88,29 @@ fn descends(mut from: i32, to: i32) -> Option<bool> {
 /// read whichever process has the number now.
 #[derive(Clone, Copy)]
 pub(crate) struct ProcessHandle {
-    listed: i32,
+    pub(super) listed: i32,
     /// Its state when it was found.
-    found: ListedProcess,
+    pub(super) found: ListedProcess,
+    /// Its number here, if [`Self::with_pid`] has looked that up.
+    pid: Option<Pid>,
 }
 
 impl ProcessHandle {
+    pub(super) fn new(listed: i32, found: ListedProcess) -> Self {
+        Self { listed, found, pid: None }
+    }
+
+    /// Remembers its number here. `None` if it has none.
+    pub(super) fn with_pid(self, numbering: &Numbering) -> Option<Self> {
+        Some(Self { pid: Some(numbering.here(self.listed)?), ..self })
+    }
+
     fn find(listed: i32) -> Option<Self> {
-        entry(listed).filter(|found| found.alive).map(|found| Self { listed, found })
+        entry(listed).filter(|found| found.alive).map(|found| Self::new(listed, found))
     }
 
     /// The process with this number in /proc, if it is still the one that began at `started`.
-    pub(super) fn find_again(listed: i32, started: u64) -> Option<Self> {
+    fn find_again(listed: i32, started: u64) -> Option<Self> {
         Self::find(listed).filter(|now| now.found.started == started)
     }
 
@@ -119,7 +130,7 @@ impl ProcessHandle {
             if let Some(found) = try_entry(listed)?
                 && found.alive
             {
-                all.push(Self { listed, found });
+                all.push(Self::new(listed, found));
             }
         }
         Ok(all)
@@ -227,7 +238,7 @@ impl ProcessHandle {
     /// Its number here, as `Numbering::here` gives it. `None` if it is in a PID namespace above
     /// or beside ours.
     pub(crate) fn pid(self) -> Option<Pid> {
-        Numbering::read()?.here(self.listed)
+        self.pid.or_else(|| Numbering::read()?.here(self.listed))
     }
 
     /// A text that no other process of this host has had since it booted.
@@ -332,6 +343,26 @@ impl ProcessHandle {
         variables.split_terminator('\0').map(str::to_owned).collect()
     }
 
+    /// Whether it is alive, and neither catches, ignores nor blocks a signal.
+    pub(crate) fn has_default_action_for(self, signal: Signal) -> bool {
+        // During sigwait(3), /proc does not show the awaited signals as blocked. The process may
+        // begin or end such a wait at any moment, so we check before and after.
+        let awaits_signals = || {
+            let function = read_text(self.file("wchan")).unwrap_or_default();
+            function.contains("sigtimedwait")
+        };
+        let has_awaited_signals = awaits_signals();
+        let Ok(status) = read_text(self.file("status")) else { return false };
+        // The file has the caught, ignored, blocked and pending signals as hexadecimal masks.
+        let lacks = |set: &str| {
+            let digits = status.lines().find_map(|line| line.strip_prefix(set)).unwrap_or_default();
+            u64::from_str_radix(digits.trim(), 16).is_ok_and(|mask| mask & (1 << (signal as u32 - 1)) == 0)
+        };
+        // A signal that has just ended such a wait is pending until the process runs.
+        let is_awaited = has_awaited_signals || !lacks("ShdPnd:") || awaits_signals();
+        !is_awaited && lacks("SigCgt:") && lacks("SigIgn:") && lacks("SigBlk:")
+    }
+
     /// Sends it a signal, unless it has ended.
     pub(crate) fn signal(self, signal: Signal) -> Result<(), Errno> {
         let pid = self.pid().ok_or(Errno::ESRCH)?;
@@ -364,7 +395,7 @@ fn is_born_before((started, listed): (u64, i32), (other_started, other_listed): 
 
 /// Sends a signal to the process that began at `started`. Its number may be another process's by
 /// now, so this uses a descriptor of the process where it can (pidfd_open(2)).
-pub(super) fn signal_exactly(pid: Pid, listed: i32, started: u64, signal: Signal) -> Result<(), Errno> {
+fn signal_exactly(pid: Pid, listed: i32, started: u64, signal: Signal) -> Result<(), Errno> {
     let number = process::Pid::from_raw(pid.as_raw()).ok_or(Errno::ESRCH)?;
     let descriptor = match process::pidfd_open(number, PidfdFlags::empty()) {
         Ok(descriptor) => descriptor,

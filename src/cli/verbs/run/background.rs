@@ -17,8 +17,8 @@ use tokio::time::sleep;
 use super::guarded_lock::GuardedLock;
 use crate::base::spawn;
 use crate::cli::options::RunOptions;
-use crate::cli::process::descendants::descendants;
 use crate::cli::process::process_list::ProcessHandle;
+use crate::cli::process::snapshot::descendants;
 use crate::cli::text::{output, sessions};
 use distrilock_client::{BackgroundProcess, Client};
 use distrilock_protocol::limits::BACKGROUND_PROCESSES_MAX;
@@ -88,10 +88,10 @@ impl Reporter {
 
     fn processes(&self) -> Vec<BackgroundProcess> {
         let mut processes = Vec::new();
-        for descendant in descendants() {
-            let Some(handle) = descendant.handle() else { continue };
+        for handle in descendants() {
+            let Some(pid) = handle.pid() else { continue };
             let mut process = BackgroundProcess::default();
-            process.pid = descendant.pid.as_raw().cast_unsigned();
+            process.pid = pid.as_raw().cast_unsigned();
             process.detached = self.is_detached(handle);
             if !self.hides_names {
                 process.name = handle.name().replace(char::is_control, "?");

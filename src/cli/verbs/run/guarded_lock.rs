@@ -12,7 +12,6 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::children;
 use super::once::record::DueRun;
 use crate::base::spawn;
 use crate::cli::error::CommandError;
@@ -20,6 +19,7 @@ use crate::cli::lock::acquire::AcquiredLock;
 use crate::cli::lock::environment::{LockEnvironment, PERIOD};
 use crate::cli::lock::guard_socket::{self, GuardAddress, STILL_ASKING, STILL_ASKING_INTERVAL, VerifyAnswer};
 use crate::cli::lock::stop_time::StopClock;
+use crate::cli::process::children;
 use crate::cli::process::process_list::is_descendant;
 use crate::cli::status;
 use distrilock_client::silence::deadline_to_outlast;

@@ -28,18 +28,19 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use tokio::net::unix::pipe::Receiver;
 
-use super::children::{self, Ending};
 use super::exec_shim;
 use super::plan::RunPlan;
 use super::process_tree;
 use super::terminal::{self, Placement, Terminal};
 use super::witness::{Interrupt, KeyWitness, Sweep};
 use crate::cli::lock::environment::LockEnvironment;
-use crate::cli::process::descendants::{Descendant, descendants};
+use crate::cli::process::children::{self, Ending};
 use crate::cli::process::exec::make_inheritable;
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::inner::{InnerProcess, ShimArguments};
 use crate::cli::process::signals::catch_child_ends;
+use crate::cli::process::snapshot::{Snapshot, descendants};
+use crate::cli::process::stopping::Stop;
 
 /// The job that the user's shell knows: the launcher, and the process group that it is in.
 #[derive(Clone, Copy, Debug)]
@@ -103,7 +104,7 @@ pub(super) struct Job {
     /// The signals that have asked CMD to end.
     asked_to_end: BTreeMap<Signal, EndRequest>,
     /// The processes that [`Job::terminate`] has found, so that SIGKILL needs no new search.
-    known: Vec<Descendant>,
+    known: Stop,
 }
 
 impl Job {
@@ -152,7 +153,7 @@ impl Job {
             ctrl_c: CtrlC::NotPressed,
             sweep: Sweep::Unwatched,
             asked_to_end: BTreeMap::new(),
-            known: Vec::new(),
+            known: Stop::default(),
         })
     }
 
@@ -290,7 +291,7 @@ impl Job {
 
     pub(super) fn kill(&self) {
         self.kill_known();
-        process_tree::signal_each(descendants().iter(), Signal::SIGKILL);
+        Stop::new(descendants()).signal_all(Signal::SIGKILL);
     }
 
     /// Kills what can be reached without a search of /proc, which takes seconds on a busy host.
@@ -300,7 +301,7 @@ impl Job {
         if !self.reaped && children::is_living_child(self.pid) {
             let _ = killpg(self.pid, Signal::SIGKILL);
         }
-        process_tree::signal_each(self.known.iter(), Signal::SIGKILL);
+        self.known.signal_all(Signal::SIGKILL);
     }
 
     /// Asks everything that CMD started to end, including stopped processes. Those that are
@@ -315,18 +316,20 @@ impl Job {
         if reached == Reached::Nobody {
             self.signal(signal);
         }
-        self.known = descendants();
+        let snapshot = Snapshot::take();
+        self.known = Stop::new(snapshot.descendants(&[]));
+        let group = self.pid;
         // An inner `distrilock run` is signalled like any process in the first case: its guard gets
         // the signal both directly and from its launcher, and so does not repeat it
         // (`signal_forwarding`). In the second, it may have passed the earlier signal on.
         match reached {
-            Reached::Nobody => process_tree::signal_outside_once(&self.known, self.pid, signal),
-            Reached::Group => process_tree::signal_unreached(self.pid, signal),
+            Reached::Nobody => self.known.signal(signal, |process| process_tree::outside_once(process, group)),
+            Reached::Group => self.known.signal(signal, process_tree::unreached(&snapshot, group)),
             Reached::All => {}
         }
         // A stopped process handles no signal until it is continued.
         self.signal(Signal::SIGCONT);
-        process_tree::signal_outside(&self.known, self.pid, Signal::SIGCONT);
+        self.known.signal(Signal::SIGCONT, |process| process_tree::outside(process, group));
     }
 
     /// CMD has stopped. If it wants the terminal and the user's job has it, CMD gets it and

@@ -11,8 +11,8 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use tokio::time::timeout;
 
-use super::children::Ending;
 use crate::base::timeout_scale::stretched;
+use crate::cli::process::children::Ending;
 use crate::cli::status;
 use distrilock_client::Held;
 

@@ -45,20 +45,20 @@ use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getppid, getsid, pipe2};
 
-use super::children::{self, ChildEvent, Ending};
 use super::connection_copy;
-use super::process_tree::{KillAll, SURVIVOR_INTERVAL};
 use super::report::{GuardAfterwards, Report};
 use super::signal_forwarding::{CATCH_UP, EchoTime};
 use super::step_link::StepLink;
 use super::terminal::Terminal;
 use crate::cli::error::{CommandError, VerbError};
-use crate::cli::process::descendants::{Descendant, descendants};
+use crate::cli::process::children::{self, ChildEvent, Ending};
 use crate::cli::process::exec::{check_descriptors, make_inheritable};
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::inner::{GuardArguments, InnerProcess, StepArguments};
-use crate::cli::process::process_list::{self, GUARD_NAME};
+use crate::cli::process::process_list::{self, GUARD_NAME, ProcessHandle};
 use crate::cli::process::signals::{ReceivedSignal, SignalReader, raise_unblocked};
+use crate::cli::process::snapshot::descendants;
+use crate::cli::process::stopping::{KillAll, SURVIVOR_INTERVAL};
 use crate::cli::status;
 use crate::cli::text::output;
 use distrilock_client::job;
@@ -195,7 +195,7 @@ struct Launcher {
     guard: Pid,
     /// What descended from this process before the guard did, as after `sidecar & exec distrilock
     /// run ...`. It is not CMD's.
-    earlier_descendants: Vec<Descendant>,
+    earlier_descendants: Vec<ProcessHandle>,
     /// How the guard has ended, once it is reaped: its number may be another process's then.
     guard_ending: Option<Ending>,
     signals: SignalReader,

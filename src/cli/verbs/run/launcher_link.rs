@@ -16,11 +16,11 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpgid, getppid};
 use tokio::io::unix::AsyncFd;
 
-use super::children::Ending;
 use super::job::UserJob;
 use super::process_tree::is_request_of_outer_guard;
 use super::report::{GuardAfterwards, Report};
 use super::signal_forwarding::{CATCH_UP, EchoTime, Source};
+use crate::cli::process::children::Ending;
 use crate::cli::process::exec::take_inherited;
 use crate::cli::process::signals::{SignalReader, receive};
 use distrilock_client::readiness::watched;

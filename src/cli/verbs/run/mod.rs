@@ -25,7 +25,7 @@
 //!   side of what joins it to the launcher; `report` is what goes through the pipe.
 //! - The guard acquires the lock (`guarded_lock`); its `supervisor` attends to CMD, as a `job` of
 //!   the `terminal` and as a `process_tree`, and decides which signals go to it
-//!   (`signal_forwarding`). `children` knows what the kernel says of processes without /proc.
+//!   (`signal_forwarding`). `process::stopping` says what happens to a job that has to stop.
 //! - `connection_copy` keeps the lock if the guard is killed.
 //! - `witness` is a fourth process, which shows the guard a signal that went past it to CMD: Ctrl-C
 //!   while CMD has the terminal, or a runner's SIGTERM under `--ci`.
@@ -42,7 +42,6 @@
 
 mod background;
 mod blocked;
-mod children;
 mod ci;
 mod connection_copy;
 mod exec_shim;

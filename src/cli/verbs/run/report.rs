@@ -10,7 +10,7 @@
 
 use nix::sys::signal::Signal;
 
-use super::children::Ending;
+use crate::cli::process::children::Ending;
 use crate::cli::status;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -23,8 +23,8 @@ use nix::sys::prctl::set_name;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{Pid, getpgrp, getppid, pause};
 
-use super::children::{self, Ending};
 use super::terminal;
+use crate::cli::process::children::{self, Ending};
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::inner::InnerProcess;
 use crate::cli::process::signals::{ReceivedSignal, SignalReader, die_with};

@@ -11,13 +11,13 @@ use nix::unistd::Pid;
 
 use super::terminal_use;
 use crate::cli::error::CommandError;
+use crate::cli::process::children::Ending;
 use crate::cli::process::exec::make_inheritable;
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::inner::{InnerProcess, StepArguments};
 use crate::cli::process::process_list::{GUARD_NAME, is_called};
 use crate::cli::process::signals::SignalReader;
 use crate::cli::text::output;
-use crate::cli::verbs::run::children::Ending;
 use crate::cli::verbs::run::job_status::CANCELLING;
 use crate::cli::verbs::run::launcher::{check_system, end_as, readable};
 use crate::cli::verbs::run::runner::MARKS;

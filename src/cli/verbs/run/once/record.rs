@@ -32,9 +32,9 @@ use crate::base::clock::millis;
 use crate::base::timeout_scale::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::options::Once;
+use crate::cli::process::children::Ending;
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
-use crate::cli::verbs::run::children::Ending;
 use distrilock_client::{BootTime, Client, ErrorWord, RequestError};
 use distrilock_protocol::v1::OnceStep;
 

@@ -33,11 +33,11 @@ mod tests;
 
 use nix::sys::signal::Signal;
 
-use super::children::Ending;
 use super::launcher_link::ArrivedSignal;
 use super::report::GuardAfterwards;
 use crate::cli::options::RunOptions;
 use crate::cli::options::values::OnLost;
+use crate::cli::process::children::Ending;
 use crate::cli::status;
 use distrilock_client::LostError;
 

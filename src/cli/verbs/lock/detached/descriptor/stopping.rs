@@ -9,21 +9,17 @@
 //! A descendant that was started before the lock, and lacks the descriptor, gets SIGTERM last. It
 //! may be the `tee` through which the script logs, and a clean-up would die of SIGPIPE without it.
 
-use std::mem;
-
 use nix::sys::signal::{Signal, kill};
 
 use super::search::Search;
 use super::sharers::{Sharers, is_holder};
-use crate::base::omit::is_omitted;
-use crate::cli::process::process_list::{ProcessHandle, sort_oldest_first};
+use crate::cli::process::process_list::ProcessHandle;
+use crate::cli::process::stopping::{Delivery, Stop};
 
 /// The processes that have been told to stop, and what they have started since.
 #[derive(Default)]
 pub(super) struct Stopping {
-    processes: Vec<ProcessHandle>,
-    /// Those of them that get SIGTERM only when the others have ended.
-    deferred: Vec<ProcessHandle>,
+    stop: Stop,
     /// The search for sharers that are older than the script, and have yet to get SIGTERM.
     older: Option<Search>,
 }
@@ -34,7 +30,7 @@ impl Stopping {
         // for that. A process that is older than the script rarely has its descriptor.
         let (older, recent): (Vec<_>, Vec<_>) =
             ProcessHandle::all().into_iter().partition(|process| process.is_older_than(sharers.script()));
-        let mut roots = mem::take(&mut self.processes);
+        let mut roots = self.stop.take_processes();
         roots.extend(sharers.among(recent));
         self.signal_trees(&roots, signal);
         if signal == Signal::SIGTERM {
@@ -48,21 +44,14 @@ impl Stopping {
 
     /// Sends a signal to the work that has had one before, and to its descendants.
     pub(super) fn signal_noted(&mut self, signal: Signal) {
-        let roots = mem::take(&mut self.processes);
+        let roots = self.stop.take_processes();
         self.signal_trees(&roots, signal);
     }
 
     /// Whether all have ended. It also notes the processes that their clean-up has started.
     pub(super) fn have_ended(&mut self) -> bool {
         self.terminate_older();
-        self.processes = with_descendants(mem::take(&mut self.processes));
-        self.deferred = with_descendants(mem::take(&mut self.deferred));
-        if self.processes.iter().all(|process| self.deferred.contains(process)) {
-            for process in mem::take(&mut self.deferred) {
-                let _ = process.signal(Signal::SIGTERM);
-            }
-        }
-        self.processes.is_empty()
+        self.stop.follow(is_holder)
     }
 
     /// Sends SIGTERM to the sharers that are older than the script, once they have been found.
@@ -78,28 +67,22 @@ impl Stopping {
     }
 
     /// Signals these processes and their descendants, unless they are noted already, and notes
-    /// them. A shell gets the signal before its commands, so that it does not go on to the next.
+    /// them.
     fn signal_trees(&mut self, roots: &[ProcessHandle], signal: Signal) {
-        let mut next = self.processes.len();
-        add_new(&mut self.processes, with_descendants(roots.to_vec()));
         let holder = ProcessHandle::this();
-        while let Some(process) = self.processes.get(next).copied() {
-            // The list of processes is milliseconds old, and a script may have begun another step.
-            if !is_omitted("descendants") {
-                add_new(&mut self.processes, process.children());
-            }
-            let is_earlier = holder.is_some_and(|holder| process.is_older_than(holder))
-                || self.deferred.iter().any(|parent| process.is_child_of(*parent));
+        let delivery = |process: ProcessHandle| {
+            let is_earlier = holder.is_some_and(|holder| process.is_older_than(holder));
             if signal == Signal::SIGTERM && is_earlier && !roots.contains(&process) {
-                self.deferred.push(process);
+                Delivery::Last
             } else if signal == Signal::SIGTERM && !is_earlier && would_repeat_signal(process) {
                 // It ends with its command, which is among the next processes.
+                Delivery::Omitted
             } else {
-                // One that we may not signal is waited for all the same.
-                let _ = process.signal(signal);
+                Delivery::Direct
             }
-            next += 1;
-        }
+        };
+        // A holder, even this one, is a descendant if a process of the work adopts orphans.
+        self.stop.signal_trees(roots, signal, is_holder, delivery);
     }
 }
 
@@ -108,30 +91,4 @@ impl Stopping {
 fn would_repeat_signal(process: ProcessHandle) -> bool {
     let may_signal = |child: &ProcessHandle| child.pid().is_some_and(|pid| kill(pid, None).is_ok());
     process.is_sudo() && process.children().iter().any(may_signal)
-}
-
-/// The living ones among these processes, and their descendants, the oldest first.
-fn with_descendants(roots: Vec<ProcessHandle>) -> Vec<ProcessHandle> {
-    let mut found = Vec::new();
-    add_new(&mut found, roots.into_iter().filter(|root| root.is_alive()));
-    if found.is_empty() || is_omitted("descendants") {
-        return found;
-    }
-    let all = ProcessHandle::all();
-    let mut next = 0;
-    while let Some(parent) = found.get(next).copied() {
-        add_new(&mut found, all.iter().copied().filter(|process| process.is_child_of(parent)));
-        next += 1;
-    }
-    sort_oldest_first(&mut found);
-    found
-}
-
-fn add_new(processes: &mut Vec<ProcessHandle>, more: impl IntoIterator<Item = ProcessHandle>) {
-    for process in more {
-        // A holder, even this one, is a descendant if a process of the work adopts orphans.
-        if !processes.contains(&process) && !is_holder(process) {
-            processes.push(process);
-        }
-    }
 }

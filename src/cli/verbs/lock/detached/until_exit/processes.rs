@@ -29,6 +29,8 @@ use nix::sys::signal::Signal;
 use super::askers::{Askers, AsksFor};
 use super::script::Script;
 use crate::cli::process::process_list::{HOLDER_NAME, ProcessHandle};
+use crate::cli::process::snapshot::Snapshot;
+use crate::cli::process::stopping::Stop;
 
 pub(super) struct Processes {
     script: Script,
@@ -56,7 +58,7 @@ impl Processes {
 
     fn is_nothing_left(&mut self) -> bool {
         // Whatever cannot be read may still be working.
-        let Ok(all) = ProcessHandle::try_all() else { return false };
+        let Ok(all) = Snapshot::try_take() else { return false };
         self.update_known(&all);
         self.known.is_empty() && self.orphans_among(&all).is_empty()
     }
@@ -66,7 +68,7 @@ impl Processes {
     pub(super) fn signal(&mut self, signal: Signal) {
         // A new process that cannot be read misses this signal. `hold` repeats its SIGKILL until
         // `have_ended`, which does not overlook such a process.
-        let all = ProcessHandle::all();
+        let all = Snapshot::take();
         // A group that the shell leads was made for this script, so its orphans are the script's.
         if self.script.shell.leads_its_group() {
             let orphans = self.orphans_among(&all);
@@ -74,22 +76,19 @@ impl Processes {
         }
         self.update_known(&all);
         // One that we may not signal keeps the lock until it ends by itself.
-        let _ = self.script.shell.signal(signal);
-        for process in &self.known {
-            let _ = process.signal(signal);
-        }
+        Stop::new([&[self.script.shell], &self.known[..]].concat()).signal_all(signal);
     }
 
     /// Adds the shell's new children and all descendants to `known`, and drops what has ended.
-    /// `all` is a fresh list of the processes in /proc.
-    fn update_known(&mut self, all: &[ProcessHandle]) {
+    fn update_known(&mut self, snapshot: &Snapshot) {
+        let all = snapshot.living();
         let Script { shell, line } = self.script;
         // Look for new children only while the shell lives, since its process ID may be reused.
         let is_shell_alive = all.contains(&shell);
         let is_new_child =
             |process: &ProcessHandle| is_shell_alive && process.is_child_of(shell) && !process.is_older_than(line);
         let roots = all.iter().copied().filter(|process| is_new_child(process) || self.known.contains(process));
-        let mut found = with_descendants(roots.collect(), all);
+        let mut found = with_descendants(roots.collect(), snapshot);
         // Keep a process that is missing from the list but still alive. If /proc is mounted with
         // `hidepid`, it hides one that has become another user's, as sudo does.
         let hidden = self.known.iter().filter(|process| !all.contains(process) && process.is_alive());
@@ -99,7 +98,8 @@ impl Processes {
 
     /// The orphans in the shell's process group that have started since the request. A process
     /// counts as an orphan if its parent is not in that group.
-    fn orphans_among(&mut self, all: &[ProcessHandle]) -> Vec<ProcessHandle> {
+    fn orphans_among(&mut self, snapshot: &Snapshot) -> Vec<ProcessHandle> {
+        let all = snapshot.living();
         let Script { shell, line } = self.script;
         let group: Vec<ProcessHandle> =
             all.iter().copied().filter(|process| process.shares_group_with(shell)).collect();
@@ -107,7 +107,7 @@ impl Processes {
         for process in &group {
             if !group.iter().any(|parent| process.is_child_of(*parent)) {
                 let asks =
-                    with_descendants(vec![*process], all).into_iter().map(|below| self.askers.judge(below)).max();
+                    with_descendants(vec![*process], snapshot).into_iter().map(|below| self.askers.judge(below)).max();
                 orphans.push((*process, asks.unwrap_or(AsksFor::Nothing)));
             }
         }
@@ -143,17 +143,8 @@ fn behind_user_switch(mut process: ProcessHandle, all: &[ProcessHandle]) -> Proc
 /// These processes, followed by their other descendants, each after its parent. Holders of locks,
 /// such as this process, are left out, since they wait for the script's end. They are among the
 /// descendants if the shell is process 1, which adopts all orphans.
-fn with_descendants(mut found: Vec<ProcessHandle>, all: &[ProcessHandle]) -> Vec<ProcessHandle> {
-    // A breadth-first search, with `found[next..]` as its queue.
-    let mut next = 0;
-    while let Some(parent) = found.get(next).copied() {
-        for process in all {
-            if process.is_child_of(parent) && !found.contains(process) {
-                found.push(*process);
-            }
-        }
-        next += 1;
-    }
+fn with_descendants(mut found: Vec<ProcessHandle>, snapshot: &Snapshot) -> Vec<ProcessHandle> {
+    found.extend(snapshot.below(&found, |process| found.contains(&process)));
     found.retain(|process| !process.is_called(HOLDER_NAME));
     found
 }

@@ -15,7 +15,7 @@ use crate::cli::status;
 const PID_MAX: i32 = 1 << 22;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ChildEvent {
+pub(crate) enum ChildEvent {
     Ended(Pid, Ending),
     Stopped(Pid, Signal),
     Continued(Pid),
@@ -26,14 +26,14 @@ pub(super) enum ChildEvent {
 
 /// How a process ended, or has to end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Ending {
+pub(crate) enum Ending {
     Status(u8),
     Signal(Signal),
 }
 
 impl Ending {
     /// The status as a shell shows it: 128 plus the number for a signal.
-    pub(super) fn status(self) -> u8 {
+    pub(crate) fn status(self) -> u8 {
         match self {
             Self::Status(status) => status,
             Self::Signal(signal) => {
@@ -55,7 +55,7 @@ impl Ending {
 }
 
 /// Asks for the next thing that happened to a child, and reaps the child if it has ended.
-pub(super) fn next_event() -> Result<ChildEvent, Errno> {
+pub(crate) fn next_event() -> Result<ChildEvent, Errno> {
     let (pid, status) = match process::wait(WaitOptions::NOHANG | WaitOptions::UNTRACED | WaitOptions::CONTINUED) {
         Ok(Some(event)) => event,
         Ok(None) => return Ok(ChildEvent::Nothing),
@@ -75,7 +75,7 @@ pub(super) fn next_event() -> Result<ChildEvent, Errno> {
 
 /// Reaps the children that have ended. Returns true if no children are left, and so no descendants
 /// either. It discards all events, so [`next_event`] cannot report them afterwards.
-pub(super) fn none_left_after_reaping() -> Result<bool, Errno> {
+pub(crate) fn none_left_after_reaping() -> Result<bool, Errno> {
     loop {
         match next_event()? {
             ChildEvent::NoChildren => return Ok(true),
@@ -87,7 +87,7 @@ pub(super) fn none_left_after_reaping() -> Result<bool, Errno> {
 
 /// Waits for this child's end. Returns `None` if nobody knows how it ended, since SIGCHLD is
 /// ignored or the child was reaped.
-pub(super) fn wait_for(child: Pid) -> Option<Ending> {
+pub(crate) fn wait_for(child: Pid) -> Option<Ending> {
     let child = process::Pid::from_raw(child.as_raw())?;
     loop {
         match process::waitpid(Some(child), WaitOptions::empty()) {
@@ -98,7 +98,7 @@ pub(super) fn wait_for(child: Pid) -> Option<Ending> {
     }
 }
 
-pub(super) fn is_living_child(pid: Pid) -> bool {
+pub(crate) fn is_living_child(pid: Pid) -> bool {
     let Some(pid) = process::Pid::from_raw(pid.as_raw()) else { return false };
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
     // `None` means a child that has not ended, and a process that is not our child gives an error.
@@ -107,15 +107,15 @@ pub(super) fn is_living_child(pid: Pid) -> bool {
 }
 
 /// The children that have not ended, found without /proc, by trying every number. That takes up to
-/// a second, if numbers go up to four million. So `process_tree` calls it only if children are left
+/// a second, if numbers go up to four million. So `stopping` calls it only if children are left
 /// that its search through /proc has not accounted for.
-pub(super) fn all_living() -> Vec<Pid> {
+pub(crate) fn all_living() -> Vec<Pid> {
     (1..=pid_max()).map(Pid::from_raw).filter(|pid| is_living_child(*pid)).collect()
 }
 
 /// The highest number that a process can have here. If /proc cannot be read, this returns the value
 /// of the last successful reading, or else [`PID_MAX`].
-pub(super) fn pid_max() -> i32 {
+pub(crate) fn pid_max() -> i32 {
     static FOUND: AtomicI32 = AtomicI32::new(PID_MAX);
     let text = fs::read_to_string("/proc/sys/kernel/pid_max");
     if let Some(found) = text.ok().and_then(|text| text.trim().parse::<i32>().ok()) {
