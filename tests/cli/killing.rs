@@ -1,4 +1,7 @@
-//! SIGKILL after a loss: it goes out in time, and the lock lasts until it has taken effect.
+//! The signals after a loss: they reach the right processes in time, and the lock lasts until
+//! SIGKILL has taken effect.
+
+use std::process::Command;
 
 use distrilock_testing::{eventually, lacks_namespace, lacks_program, not_run};
 use serde_json::json;
@@ -76,4 +79,30 @@ fn sigkill_does_not_wait_for_a_search_of_proc() {
     script.says("works");
     let _kick = place.kick();
     eventually("it is killed", || script.tree.find("sh stubborn").is_none());
+}
+
+/// Each search of /proc is slow, as on a busy host. A trap has the time to start a command in a
+/// group of its own, which is not asked to end.
+#[test]
+fn a_kick_spares_the_command_of_a_trap() {
+    const SLOW: &str = r#"#include <dirent.h>
+        #include <fcntl.h>
+        #include <string.h>
+        #include <unistd.h>
+        DIR *opendir(const char *path) {
+            if (!strcmp(path, "/proc")) usleep(300000);
+            int directory = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+            return directory < 0 ? NULL : fdopendir(directory);
+        }"#;
+    let place = Place::new("sh");
+    std::fs::write(place.folder.path().join("slow.c"), SLOW).unwrap();
+    let built =
+        Command::new("cc").args(["-shared", "-fPIC", "-o", "slow.so", "slow.c"]).current_dir(&place.folder).status();
+    assert!(built.expect("there is a C compiler").success());
+    let job = "trap 'timeout 50 sleep 1; echo cleaned up with $?; exit' TERM; sleep 1001 & wait";
+    std::fs::write(place.folder.path().join("job"), job).unwrap();
+    let mut script = place.start("LD_PRELOAD=$PWD/slow.so distrilock run --kill-after 15 x sh job");
+    script.tree.waits_for("sleep 1001");
+    let _kick = place.kick();
+    assert_eq!(script.end().out, "cleaned up with 0\n");
 }

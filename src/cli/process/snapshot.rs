@@ -34,6 +34,16 @@ impl Snapshot {
         Ok(snapshot)
     }
 
+    /// Adds the processes that have started during the reading, which takes only a moment.
+    pub(crate) fn catch_up(&mut self) {
+        let known: HashSet<i32> = self.living.iter().chain(&self.zombies).map(|process| process.listed).collect();
+        for listed in listed_numbers().unwrap_or_default() {
+            if !known.contains(&listed) {
+                self.add(listed, entry(listed));
+            }
+        }
+    }
+
     fn add(&mut self, listed: i32, found: Option<ListedProcess>) {
         let Some(found) = found else { return };
         let list = if found.alive { &mut self.living } else { &mut self.zombies };

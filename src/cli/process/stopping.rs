@@ -1,7 +1,8 @@
 //! What happens to a job that has to stop, whatever the cause: a lost lock, a kick, `--max-hold`.
 //!
 //! 1. **List.** A [`Snapshot`] shows the job's processes: some *roots*, and all below them that is
-//!    not *spared*.
+//!    not *spared*. This comes before the first signal, which would cut children off from their
+//!    parents, and make a trap start commands that must not get it.
 //! 2. **Ask.** Each gets the signal, parents first, so that a script begins no further step when
 //!    its present one dies. Many programs abandon their clean-up at a second signal, so one that
 //!    gets it in another way is left out ([`Delivery`]). SIGCONT follows, since a stopped process

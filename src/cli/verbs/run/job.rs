@@ -312,12 +312,13 @@ impl Job {
             return self.kill();
         }
         let reached = self.stopping(signal, kill_after);
-        // Signal CMD's group first, since the search for the other descendants may be slow.
+        // List before the first signal: the commands that a trap starts must not get it too.
+        let mut snapshot = Snapshot::take();
+        snapshot.catch_up();
+        self.known = Stop::new(snapshot.descendants(&[]));
         if reached == Reached::Nobody {
             self.signal(signal);
         }
-        let snapshot = Snapshot::take();
-        self.known = Stop::new(snapshot.descendants(&[]));
         let group = self.pid;
         // An inner `distrilock run` is signalled like any process in the first case: its guard gets
         // the signal both directly and from its launcher, and so does not repeat it
