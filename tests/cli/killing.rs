@@ -106,3 +106,38 @@ fn a_kick_spares_the_command_of_a_trap() {
     let _kick = place.kick();
     assert_eq!(script.end().out, "cleaned up with 0\n");
 }
+
+/// Runs its arguments under a filter with which pidfd_send_signal(2) fails with ENOSYS. The four
+/// instructions load the call's number, compare it, refuse and allow (seccomp(2)).
+const SANDBOX: &str = r#"
+import ctypes, os, struct, sys
+NO_NEW_PRIVS, SET_SECCOMP, FILTER, PIDFD_SEND_SIGNAL = 38, 22, 2, 424
+steps = [(0x20, 0, 0, 0), (0x15, 0, 1, PIDFD_SEND_SIGNAL), (6, 0, 0, 0x50000 | 38), (6, 0, 0, 0x7FFF0000)]
+code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+program = ctypes.create_string_buffer(struct.pack("HP", len(steps), ctypes.addressof(code)))
+prctl = ctypes.CDLL(None).prctl
+prctl.argtypes = [ctypes.c_ulong] * 5
+if prctl(NO_NEW_PRIVS, 1, 0, 0, 0) or prctl(SET_SECCOMP, FILTER, ctypes.addressof(program), 0, 0):
+    sys.exit(print("unfiltered"))
+print("is filtered", flush=True)
+os.execvp(sys.argv[1], sys.argv[1:])
+"#;
+
+#[test]
+fn a_job_is_stopped_where_a_pidfd_cannot_signal() {
+    if let Some(why) = lacks_program("python3") {
+        return not_run(&why);
+    }
+    for holder in ["distrilock run x setsid -w sleep 1001", "exec 9>file; distrilock lock --fd 9 x && sleep 1001"] {
+        let place = Place::new("sh");
+        std::fs::write(place.folder.path().join("sandbox.py"), SANDBOX).unwrap();
+        let script = place.start(&format!("python3 sandbox.py sh -c '{holder}'"));
+        script.says("filtered");
+        if script.out().contains("unfiltered") {
+            return not_run("this kernel has no filters for system calls");
+        }
+        script.tree.waits_for("sleep 1001");
+        let _kick = place.kick();
+        script.tree.goes();
+    }
+}

@@ -413,8 +413,13 @@ fn signal_exactly(pid: Pid, listed: i32, started: u64, signal: Signal) -> Result
             return signal_by_number(pid, listed, started, signal);
         }
     }
-    let signal = process::Signal::from_named_raw(signal as i32).ok_or(Errno::EINVAL)?;
-    process::pidfd_send_signal(descriptor, signal).map_err(|errno| Errno::from_raw(errno.raw_os_error()))
+    let named = process::Signal::from_named_raw(signal as i32).ok_or(Errno::EINVAL)?;
+    match process::pidfd_send_signal(descriptor, named) {
+        Ok(()) => Ok(()),
+        Err(rustix::io::Errno::SRCH) => Err(Errno::ESRCH),
+        // A sandbox may allow the one call and refuse the other, with any error (seccomp(2)).
+        Err(_) => signal_by_number(pid, listed, started, signal),
+    }
 }
 
 /// Like [`signal_exactly`], with kill(2) right after a check of the start time.
