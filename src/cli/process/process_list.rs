@@ -267,7 +267,7 @@ impl ProcessHandle {
             for number in read_text(thread.path().join("children")).unwrap_or_default().split_whitespace() {
                 // Check the parent again: either number may be another process's by now.
                 if let Ok(number) = number.parse()
-                    && let Some(child) = Self::of(Pid::from_raw(number))
+                    && let Some(child) = Self::find(number)
                     && child.parent() == Some(self)
                 {
                     children.push(child);

@@ -28,15 +28,14 @@ use nix::sys::signal::Signal;
 
 use super::askers::{Askers, AsksFor};
 use super::script::Script;
-use crate::cli::process::process_list::{HOLDER_NAME, ProcessHandle};
+use crate::cli::process::process_list::{HOLDER_NAME, ProcessHandle, sort_oldest_first};
 use crate::cli::process::snapshot::Snapshot;
 use crate::cli::process::stopping::Stop;
 
 pub(super) struct Processes {
     script: Script,
     /// The processes besides the shell that are certainly the script's. They are remembered from
-    /// one search to the next, since they may become orphans in between. Remembered ones are in the
-    /// order of /proc, so a child can be signalled before its parent once process IDs have wrapped.
+    /// one search to the next, since they may become orphans in between. Parents come first.
     known: Vec<ProcessHandle>,
     /// Empty until the grant.
     pub(super) askers: Askers,
@@ -93,6 +92,7 @@ impl Processes {
         // `hidepid`, it hides one that has become another user's, as sudo does.
         let hidden = self.known.iter().filter(|process| !all.contains(process) && process.is_alive());
         found.extend(hidden);
+        sort_oldest_first(&mut found);
         self.known = found;
     }
 
