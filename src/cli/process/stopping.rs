@@ -1,4 +1,5 @@
-//! What happens to a job that has to stop, whatever the cause: a lost lock, a kick, `--max-hold`.
+//! What happens to a job that has to stop, whatever the cause: a lost lock, a kick, `--max-hold`,
+//! or a failed CMD under `elect`. The cancel of `--ci` takes the first two steps, and then waits.
 //!
 //! 1. **List.** A [`Snapshot`] shows the job's processes: some *roots*, and all below them that is
 //!    not *spared*. This comes before the first signal, which would cut children off from their

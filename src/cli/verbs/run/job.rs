@@ -308,6 +308,21 @@ impl Job {
     /// stopping are spared: many programs take a second signal for "now, without cleaning up".
     pub(super) fn terminate(&mut self, signal: Signal, kill_after: Duration) {
         self.end_witness();
+        self.ask_to_end(signal, kill_after);
+    }
+
+    /// Passes on the cancel of `--ci`, which reaches all that [`Job::terminate`] does. No SIGKILL
+    /// follows, so CMD's group gets this signal even if it has had another.
+    pub(super) fn cancel(&mut self, signal: Signal, kill_after: Duration) {
+        let was_stopping = self.stopping(signal, kill_after) > Reached::Nobody;
+        self.ask_to_end(signal, kill_after);
+        if was_stopping {
+            self.signal(signal);
+        }
+        self.was_asked_to_end(signal, Reached::All);
+    }
+
+    fn ask_to_end(&mut self, signal: Signal, kill_after: Duration) {
         if signal == Signal::SIGKILL {
             return self.kill();
         }
@@ -315,7 +330,12 @@ impl Job {
         // List before the first signal: the commands that a trap starts must not get it too.
         let mut snapshot = Snapshot::take();
         snapshot.catch_up();
-        self.known = Stop::new(snapshot.descendants(&[]));
+        let mut processes = snapshot.descendants(&[]);
+        // A sweep may still follow a cancel, and our signal must not look like one.
+        if let Sweep::Watched(witness) = &self.sweep {
+            processes.retain(|process| !process.pid().is_some_and(|pid| witness.is(pid)));
+        }
+        self.known = Stop::new(processes);
         if reached == Reached::Nobody {
             self.signal(signal);
         }

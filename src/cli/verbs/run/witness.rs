@@ -155,7 +155,7 @@ fn name_for(signal: Signal) -> &'static CStr {
 pub(super) struct Witness(Pid);
 
 impl Witness {
-    fn is(&self, child: Pid) -> bool {
+    pub(super) fn is(&self, child: Pid) -> bool {
         self.0 == child
     }
 
