@@ -135,7 +135,7 @@ fn elect_runs_on_one_host_at_a_time() {
 }
 
 /// The elected CMD crashes, and its helper lives on. The helper may be at work, so it keeps the
-/// lock. `elect` says that, and the other host takes over after the helper.
+/// lock for now. `elect` says that, and the other host takes over after the helper.
 #[test]
 fn the_helper_of_a_crashed_service_holds_up_the_election() {
     let daemon = Daemon::start();
@@ -149,9 +149,27 @@ fn the_helper_of_a_crashed_service_holds_up_the_election() {
     eventually("it waits", || looks.request(serde_json::json!({"op": "peek", "lock": "web"}))["waiters"] == 1);
     nix::sys::signal::kill(first.tree.waits_for("sleep 1000"), Signal::SIGKILL).expect("it is ours");
     eventually("it explains", || first.err().contains("no host can take over until the processes"));
+    assert!(first.err().contains("what it has left behind gets 30 s to end"), "{}", first.err());
     assert_eq!(second.out(), "");
     nix::sys::signal::kill(helper, Signal::SIGKILL).expect("it is ours");
     second.says("leads\n");
+}
+
+/// CMD exits with status 0, or the user ends the election. Its helper gets no limit.
+#[test]
+fn the_helper_of_a_service_that_has_not_failed_is_left_alone() {
+    let daemon = Daemon::start();
+    let elect = |name, script| Running::start(command(&daemon.tcp(), &["elect", name, "-c", script]));
+    let finished = elect("finished", "sleep 2000 &");
+    eventually("it explains", || finished.err().contains("no host can take over until the processes"));
+    let mut ended = elect("ended", "setsid sleep 2000 & exec sleep 1000");
+    ended.tree.waits_for("sleep 2000");
+    ended.signal(Signal::SIGTERM);
+    assert_eq!(ended.end().code(), 143);
+    for elect in [finished, ended] {
+        assert!(!elect.err().contains("has failed"), "{}", elect.err());
+        elect.tree.waits_for("sleep 2000");
+    }
 }
 
 /// The daemon of an elected host is killed: CMD ends at once, and runs again when there is a

@@ -20,7 +20,8 @@
 //! ```
 //!
 //! A loss leads to Lost only under `--on-lost kill`, the default. Lost skips Stopping if the
-//! launcher dies or no time is left. The tests check these invariants for every order of events:
+//! launcher dies or no time is left. Under `elect`, Kept also leads to Stopping some time after CMD
+//! has failed. The tests check these invariants for every order of events:
 //!
 //! - R1. The lock is not released while the job may work, unless `-o` or `--on-lost` allows that.
 //! - R2. After a loss, the job is killed, and every wait until then has a deadline.
@@ -121,6 +122,8 @@ pub(super) enum Timer {
     WakeLauncher,
     /// `--kill-after`, from a signal that `--signal-once` has held back.
     SignalOnce,
+    /// What a failed CMD has left behind under `elect` has had its time.
+    Leftovers,
     /// The end of Lost or Stopping.
     Grace,
 }
@@ -170,7 +173,7 @@ impl Phase {
             // `--max-hold` counts only for processes that need the lock. With `-o`, none do.
             Self::MinHold(_) if facts.has_processes && !options.close => &[Timer::MinHold, Timer::MaxHold],
             Self::MinHold(_) => &[Timer::MinHold],
-            Self::Kept => &[Timer::MaxHold],
+            Self::Kept => &[Timer::MaxHold, Timer::Leftovers],
             Self::Lost(..) => &[Timer::Echo, Timer::Grace],
             Self::Stopping(_) => &[Timer::Grace],
             Self::Confirming(_) | Self::Recording(_) | Self::Killed(_) | Self::Survivors | Self::Released => &[],
@@ -223,7 +226,9 @@ impl Phase {
             // The last process has ended, or the lock is lost and `--on-lost` lets the job go on.
             (Self::Kept, _) if !facts.has_processes || !facts.holds_lock => (Self::Released, vec![Action::Release]),
             // There is no message, since the guard has left the user's streams.
-            (Self::Kept, Elapsed(Timer::MaxHold)) => (Self::Stopping(Outcome::default()), vec![Action::Terminate]),
+            (Self::Kept, Elapsed(Timer::MaxHold | Timer::Leftovers)) => {
+                (Self::Stopping(Outcome::default()), vec![Action::Terminate])
+            }
 
             // Skip `--term-signal`: the job would clean up while the next holder already works.
             (Self::Lost(outcome, _), _) if facts.is_out_of_time => outcome.kill(),

@@ -139,7 +139,7 @@ impl World {
         match *event {
             Event::CmdEnded(end) => self.cmd_end = Some(end),
             Event::LauncherDied => self.is_launcher_dead = true,
-            Event::Elapsed(Timer::MaxHold) => self.stopped_with = Some(124),
+            Event::Elapsed(Timer::MaxHold | Timer::Leftovers) => self.stopped_with = Some(124),
             _ => {}
         }
         self.is_job_gone |= chance & 1 != 0 && (self.cmd_end.is_some() || self.is_killed);
