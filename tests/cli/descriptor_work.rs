@@ -75,6 +75,61 @@ fn a_loss_stops_earlier_children_last() {
     assert!(!script.out().contains("earlier"), "{}", script.out());
 }
 
+/// The script has started other jobs, each under its own lock. Those that are older than the lost
+/// lock and lack its descriptor go on. A child that has only inherited another lock does not.
+#[test]
+fn a_loss_spares_earlier_jobs_with_their_own_locks() {
+    let place = Place::new("sh");
+    let script = place.start(
+        "distrilock run a sleep 2001 &
+         distrilock run -F b sleep 2002 &
+         sh -c 'exec 8>c; distrilock lock --fd 8 c && sleep 2003; :' &
+         exec 7>d; distrilock lock --fd 7 d || exit
+         sleep 1001 &
+         exec 9>file; distrilock run e sleep 1002 &
+         until_exists go; distrilock lock --fd 9 x || exit
+         distrilock run f sleep 1003 9>&-",
+    );
+    let spared = ["sleep 2001", "sleep 2002", "sleep 2003"];
+    let earlier = spared.map(|job| Some(script.tree.waits_for(job)));
+    script.tree.waits_for("sleep 1002");
+    place.create("go");
+    script.tree.waits_for("sleep 1003");
+    hand_to_next_job(&place);
+    assert_eq!(spared.map(|job| script.tree.find(job)), earlier);
+    assert_eq!(["sleep 1001", "sleep 1002", "sleep 1003"].map(|work| script.tree.find(work)), [None; 3]);
+}
+
+/// A trap starts a step without the descriptor, and ends before it. The next job waits for that
+/// step.
+#[test]
+fn the_lock_lasts_for_what_a_clean_up_has_started() {
+    let place = Place::new("sh");
+    fs::write(place.folder.path().join("step"), "until [ -e finish ]; do sleep 0.02; done").unwrap();
+    let mut script = place.start(
+        "exec 9>file; distrilock lock --fd 9 --kill-after 20 x || exit
+         trap 'sh step 9>&- & until_exists seen; exit' TERM
+         sleep 1001 & wait",
+    );
+    script.tree.waits_for("sleep 1001");
+    let status = format!("/proc/{}/status", script.tree.waits_for("lock-holder "));
+    let sleeps = || -> u64 {
+        let status = fs::read_to_string(&status).expect("it lives");
+        status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")).unwrap().trim().parse().unwrap()
+    };
+    let _kick = place.kick();
+    script.tree.waits_for("sh step");
+    // The holder sleeps between two searches.
+    let before = sleeps();
+    eventually("the holder has searched", || sleeps() > before + 20);
+    place.create("seen");
+    script.end();
+    let mut competitor = place.competitor();
+    assert_eq!(competitor.request(json!({"op": "acquire", "lock": "x", "wait_ms": 500}))["error"], "timeout");
+    place.create("finish");
+    eventually("the lock is free", || competitor.gets("x"));
+}
+
 /// A program hides its descriptors, as one with a file capability does. It is stopped as a step of
 /// the script, and also if it has replaced the shell.
 #[test]

@@ -17,6 +17,7 @@
 use std::env;
 use std::ffi::OsString;
 use std::io::Read;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
@@ -31,6 +32,9 @@ use distrilock_client::job;
 
 /// How long a guard may take to answer. It answers at once unless it is stopped.
 pub(crate) const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// A connection waits only if the guard's queue is full. A job that has to stop cannot wait long.
+const CONNECT_TIME_MAX: Duration = Duration::from_millis(10);
 
 /// More than the longest answer, in which `DISTRILOCK_OUTER` has up to 64 KiB.
 const ANSWER_BYTES_MAX: u64 = 256 * 1024;
@@ -88,12 +92,24 @@ fn variables_of(process: ProcessHandle) -> Option<Variables> {
     if process.is_called(GUARD_NAME) { ask_guard(process) } else { read_of_no_fork(process) }
 }
 
-fn ask_guard(guard: ProcessHandle) -> Option<Variables> {
-    let (stream, listener) = local_socket::connect(&socket_name(guard), stretched(ANSWER_TIME_MAX)).ok()?;
+/// Whether a process is a run that has its lock: its launcher, its guard, or what `run -F` has
+/// become. This waits for no answer, since a guard listens only if it has a lock.
+pub(crate) fn is_run_with_lock(process: ProcessHandle) -> bool {
+    let has_lock = |guard: ProcessHandle| guard.is_called(GUARD_NAME) && connect_to(guard, CONNECT_TIME_MAX).is_some();
+    has_lock(process) || process.children().into_iter().any(has_lock) || read_of_no_fork(process).is_some()
+}
+
+fn connect_to(guard: ProcessHandle, timeout: Duration) -> Option<UnixStream> {
+    let (stream, listener) = local_socket::connect(&socket_name(guard), timeout).ok()?;
     // Anybody can listen under that name, so believe only the guard itself.
     if listener.pid() != guard.pid()?.as_raw() {
         return None;
     }
+    Some(stream)
+}
+
+fn ask_guard(guard: ProcessHandle) -> Option<Variables> {
+    let stream = connect_to(guard, stretched(ANSWER_TIME_MAX))?;
     let mut answer = Vec::new();
     stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).ok()?;
     serde_json::from_slice(&answer).ok()

@@ -67,13 +67,18 @@ impl Marker {
 
     /// Whether a process has the descriptor. This fails if we may not inspect that process.
     pub(super) fn is_open_in(self, process: ProcessHandle) -> io::Result<bool> {
+        Self::any_in(process, |marker| marker == self)
+    }
+
+    /// Whether a process has a descriptor with a marker that is wanted.
+    pub(super) fn any_in(process: ProcessHandle, is_wanted: impl Fn(Self) -> bool) -> io::Result<bool> {
         for descriptor in fs::read_dir(process.file("fdinfo"))? {
             let text = match read_text(descriptor?.path()) {
                 // It has been closed meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 text => text?,
             };
-            if Self::parse_all(&text).contains(&self) {
+            if Self::parse_all(&text).into_iter().any(&is_wanted) {
                 return Ok(true);
             }
         }

@@ -147,7 +147,7 @@ impl DescriptorWork {
             reopened,
             pid,
             sharers,
-            stopping: Stopping::default(),
+            stopping: Stopping::new(marker),
             has_stderr: true,
             report_at: Instant::now(),
             refresh: None,

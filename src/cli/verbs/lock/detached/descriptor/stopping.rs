@@ -8,23 +8,31 @@
 //!
 //! A descendant that was started before the lock, and lacks the descriptor, gets SIGTERM last. It
 //! may be the `tee` through which the script logs, and a clean-up would die of SIGPIPE without it.
+//! But if such a process holds a lock of its own, it is another job, and is spared.
 
 use nix::sys::signal::{Signal, kill};
 
+use super::marker::Marker;
 use super::search::Search;
 use super::sharers::{Sharers, is_holder};
+use crate::cli::lock::cleared_environment::is_run_with_lock;
 use crate::cli::process::process_list::ProcessHandle;
 use crate::cli::process::stopping::{Delivery, Stop};
 
 /// The processes that have been told to stop, and what they have started since.
-#[derive(Default)]
 pub(super) struct Stopping {
     stop: Stop,
+    spared: Spared,
     /// The search for sharers that are older than the script, and have yet to get SIGTERM.
     older: Option<Search>,
 }
 
 impl Stopping {
+    pub(super) fn new(marker: Marker) -> Self {
+        let spared = Spared { marker, holder: ProcessHandle::this(), verdicts: Vec::new() };
+        Self { stop: Stop::default(), spared, older: None }
+    }
+
     pub(super) fn signal(&mut self, signal: Signal, sharers: &Sharers) {
         // Reading the descriptors of a host's servers can take seconds, so the script does not wait
         // for that. A process that is older than the script rarely has its descriptor.
@@ -51,7 +59,7 @@ impl Stopping {
     /// Whether all have ended. It also notes the processes that their clean-up has started.
     pub(super) fn have_ended(&mut self) -> bool {
         self.terminate_older();
-        self.stop.follow(is_holder)
+        self.stop.follow(|process| self.spared.includes(process))
     }
 
     /// Sends SIGTERM to the sharers that are older than the script, once they have been found.
@@ -69,7 +77,7 @@ impl Stopping {
     /// Signals these processes and their descendants, unless they are noted already, and notes
     /// them.
     fn signal_trees(&mut self, roots: &[ProcessHandle], signal: Signal) {
-        let holder = ProcessHandle::this();
+        let holder = self.spared.holder;
         let delivery = |process: ProcessHandle| {
             let is_earlier = holder.is_some_and(|holder| process.is_older_than(holder));
             if signal == Signal::SIGTERM && is_earlier && !roots.contains(&process) {
@@ -81,9 +89,47 @@ impl Stopping {
                 Delivery::Direct
             }
         };
-        // A holder, even this one, is a descendant if a process of the work adopts orphans.
-        self.stop.signal_trees(roots, signal, is_holder, delivery);
+        self.stop.signal_trees(roots, signal, |process| self.spared.includes(process), delivery);
     }
+}
+
+/// The descendants that are no part of the work.
+struct Spared {
+    marker: Marker,
+    /// This process, which began when the script asked for the lock.
+    holder: Option<ProcessHandle>,
+    /// Whether each earlier process is another job. The first verdict stays, since the signals take
+    /// its parent away, and a job that releases its lock does not become our work.
+    verdicts: Vec<(ProcessHandle, bool)>,
+}
+
+impl Spared {
+    fn includes(&mut self, process: ProcessHandle) -> bool {
+        // A holder, even this one, is a descendant if a process of the work adopts orphans.
+        if is_holder(process) {
+            return true;
+        }
+        if !self.holder.is_some_and(|holder| process.is_older_than(holder)) {
+            return false;
+        }
+        if let Some((_, verdict)) = self.verdicts.iter().find(|(judged, _)| *judged == process) {
+            return *verdict;
+        }
+        let verdict = lacks(process, self.marker) && (is_run_with_lock(process) || has_own_descriptor(process));
+        self.verdicts.push((process, verdict));
+        verdict
+    }
+}
+
+/// Whether /proc shows that a process does not have this descriptor.
+fn lacks(process: ProcessHandle, marker: Marker) -> bool {
+    marker.is_open_in(process).is_ok_and(|is_open| !is_open)
+}
+
+/// Whether a process has a lock on a descriptor. One that its parent has too is not its own.
+fn has_own_descriptor(process: ProcessHandle) -> bool {
+    let Some(parent) = process.parent() else { return false };
+    Marker::any_in(process, |marker| lacks(parent, marker)).unwrap_or(false)
 }
 
 /// Whether this is a sudo whose command we may signal ourselves. sudo passes SIGTERM on (sudo(8),
