@@ -46,6 +46,7 @@ mod short_help;
 mod signals;
 mod silence;
 mod step_in;
+mod stop_table;
 mod stopping;
 mod strangers;
 mod sudo;
