@@ -13,9 +13,12 @@ const (
 	cycleCheckMax   = 2 * time.Second
 )
 
-// call is a request for a lock on its way through the client's queue and its connections.
+// call is a request for a lock on its way through a queue and connections.
 type call struct {
-	client *Client
+	client *Client     // for [Config.Do], the one that it has borrowed, if any
+	full   *fullConfig // set only for [Config.Do]
+	queues *queues
+	server string // for errors
 	params *acquireParams
 	began  time.Time
 	parent context.Context    // of the lock
@@ -23,8 +26,8 @@ type call struct {
 	cancel context.CancelFunc // set if something may call abort
 	entry  queueEntry
 
-	mutex      sync.Mutex
-	connection *connection // the one that is asked, or else the client's first
+	mutex      sync.Mutex  // also guards changes of client
+	connection *connection // the one that is asked, or else the client's first, or nil
 	aborted    error
 }
 
@@ -43,16 +46,24 @@ func (c *Client) acquire(ctx, parent context.Context, wanted []Wanted, options [
 	if err != nil {
 		return nil, err
 	}
+	k := &call{client: c, queues: c.queues, server: c.main.daemon.Server, params: a, parent: parent, connection: c.main}
+	return k.run(ctx)
+}
+
+// run takes the call from its queue to its lock.
+func (k *call) run(ctx context.Context) (*Lock, error) {
+	a := k.params
 	if a.replace != "" && outerRuns(a) != nil && jobKeys() != nil {
 		a.replace = "" // A job never replaces itself.
 	}
-	k := &call{client: c, params: a, began: time.Now(), parent: parent, ctx: ctx, connection: c.main}
+	k.began = time.Now()
+	k.ctx = ctx
 	k.entry.params, k.entry.nested = a, FromContext(ctx) != nil
-	t := c.queues.join(&k.entry, c.main.daemon.Server)
+	t := k.queues.join(&k.entry, k.server)
 	var watch func()
 	watchAfter := grantedWithin
 	if a.wait == nil {
-		if runs := outerRuns(a); runs != nil && !c.main.knowsAllRuns() {
+		if runs := outerRuns(a); runs != nil && !k.isDaemonAwareOfRuns() {
 			watch = func() { k.watchRuns(runs) }
 		}
 	} else if a.waits() {
@@ -73,6 +84,9 @@ func (c *Client) acquire(ctx, parent context.Context, wanted []Wanted, options [
 	return lock, err
 }
 
+// isDaemonAwareOfRuns is false too while the call has no daemon.
+func (k *call) isDaemonAwareOfRuns() bool { return k.client != nil && k.client.main.knowsAllRuns() }
+
 // abort ends the wait with this error.
 func (k *call) abort(why error) {
 	k.mutex.Lock()
@@ -87,9 +101,18 @@ func (k *call) use(c *connection) {
 	k.connection = c
 }
 
+// useNone is for a call that has finished with a connection, and goes on.
+func (k *call) useNone() {
+	if k.full != nil {
+		k.borrow(nil)
+	} else {
+		k.use(k.client.main)
+	}
+}
+
 // serve waits for the turn, and then asks the daemon.
 func (k *call) serve(t *queueEntry) (*Lock, error) {
-	queues := k.client.queues
+	queues := k.queues
 	defer queues.leave(t, nil, nil)
 	limit := context.Background()
 	if a := t.params; a.wait != nil && a.waits() && !a.isImmediate() {
@@ -113,8 +136,10 @@ func (k *call) serve(t *queueEntry) (*Lock, error) {
 		// A grant has recorded its sequence number, so giving it back could lose the newest work.
 		case err == nil && t.params.sequence == nil && queues.yield(t):
 			k.releaseUnseen(lock)
-			k.use(k.client.main)
+			k.useNone()
 			continue
+		case err == nil && k.full != nil:
+			return lock, nil // It shares no connection, so that a kick ends no other call's lock.
 		case err == nil:
 			return k.share(lock), nil
 		case !t.params.waits() && errors.Is(err, ErrBusy):
@@ -137,8 +162,8 @@ func (k *call) awaitTurn(limit context.Context, t *queueEntry) error {
 		case <-limit.Done():
 		case <-t.admitted.done():
 		case <-check.C:
-			if k.mayCloseCycle(t.params) {
-				k.client.queues.admitEarly(t)
+			if k.full == nil && k.mayCloseCycle(t.params) {
+				k.queues.admitEarly(t)
 			}
 			continue
 		}
@@ -163,7 +188,7 @@ func (k *call) mayCloseCycle(a *acquireParams) (may bool) {
 func (k *call) lastTry() (*Lock, error) {
 	try := *k.params
 	Wait(0)(&try)
-	lock, err := k.serve(k.client.queues.join(&queueEntry{params: &try}, k.client.server.String()))
+	lock, err := k.serve(k.queues.join(&queueEntry{params: &try}, k.server))
 	var refused *RefusedError
 	if errors.As(err, &refused) && refused.Word == "busy" {
 		timeout := &RefusedError{refused.Server, "timeout", ErrTimeout.Error(), refused.Lock}
@@ -177,6 +202,9 @@ func (k *call) lastTry() (*Lock, error) {
 
 // request asks on the client's first connection if it can, and otherwise on another one.
 func (k *call) request(t *queueEntry) (*Lock, error) {
+	if k.full != nil {
+		return k.requestAlone(t)
+	}
 	c, a := k.client, t.params
 	if a.sameConnection {
 		return k.requestOn(c.main, t)
@@ -245,7 +273,7 @@ func (k *call) requestOn(c *connection, t *queueEntry) (*Lock, error) {
 		lock.claim = s.acquire(t.params.since(k.began), lock.cancelAll)
 		if t.params.isImmediate() && !t.params.sameConnection {
 			// After the answer, the next call is certainly the newer one at the daemon too.
-			s.ping(func() { k.client.queues.leave(t, nil, nil) })
+			s.ping(func() { k.queues.leave(t, nil, nil) })
 		}
 	})
 	if err := lock.await(k.ctx); err != nil {

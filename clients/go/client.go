@@ -8,7 +8,8 @@ import (
 )
 
 // Client is a connection to a daemon, for any number of locks and goroutines. It lives through a
-// restart in which the daemon hands its sessions over. Once it has ended, connect again.
+// restart in which the daemon hands its sessions over. Once it has ended, connect again, or
+// use [Do], which needs no client.
 //
 // Goroutines that want the same name queue in the client, in the order of their calls. A connection
 // holds each name once, so the client opens another one for the first of them.
@@ -21,6 +22,9 @@ type Client struct {
 	closing   context.Context // ends with Close
 	close     context.CancelFunc
 
+	// Set if the client belongs to [Config.Do]. It then has one connection, for one call at a time.
+	lentFor *fullConfig
+
 	configuring chan struct{} // has room for one element, which keeps the parts of two changes apart
 
 	mutex  sync.Mutex
@@ -31,7 +35,7 @@ type Client struct {
 
 func newClient(d *dialer, to server, main *connection) *Client {
 	c := &Client{
-		dialer: d, server: to, main: main, queues: &queues{began: time.Now(), byKey: map[queueKey]*callQueue{}},
+		dialer: d, server: to, main: main, queues: newQueues(),
 		ancestors: ancestorPeeks{byName: map[string]*ancestorPeek{}},
 		extras:    map[*connection]bool{}, idle: map[*connection]*time.Timer{}, shared: map[string]*hold{},
 		configuring: make(chan struct{}, 1),
@@ -61,8 +65,13 @@ func (config Config) Connect(ctx context.Context) (*Client, error) {
 	if err != nil {
 		return nil, failf(ErrConfig, "%v", err)
 	}
+	return d.connect(ctx, d.servers)
+}
+
+// connect needs at least one server.
+func (d *dialer) connect(ctx context.Context, servers []server) (*Client, error) {
 	var failures error
-	for _, to := range d.servers {
+	for _, to := range servers {
 		main, err := d.dial(ctx, to)
 		switch {
 		case err == nil:

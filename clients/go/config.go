@@ -120,11 +120,20 @@ func (config *Config) readToken() error {
 	return nil
 }
 
-// newDialer completes the settings. A mistake is never skipped: the program might then ask a daemon
-// whose locks mean nothing to the others.
-func newDialer(config Config) (*dialer, error) {
+// fullConfig is a Config with what the variables and the files add. If two are equal, a connection
+// that was opened for one serves the other.
+type fullConfig struct {
+	config   Config
+	source   string        // of config.Server, for errors
+	outlasts time.Duration // see dialer
+	user     int           // whom a Unix socket identifies
+}
+
+// complete never skips a mistake: the program might then ask a daemon whose locks mean nothing to
+// the others.
+func (config Config) complete() (fullConfig, error) {
 	if err := config.check(); err != nil {
-		return nil, err
+		return fullConfig{}, err
 	}
 	source := "Config.Server"
 	if config.Server == "" {
@@ -135,7 +144,7 @@ func newDialer(config Config) (*dialer, error) {
 	for _, path := range configFiles() {
 		ofFile, err := readConfig(path)
 		if err != nil {
-			return nil, err
+			return fullConfig{}, err
 		}
 		config.fill(ofFile)
 		if config.SilenceMax == 0 && outlasts == 0 {
@@ -143,22 +152,36 @@ func newDialer(config Config) (*dialer, error) {
 		}
 	}
 	if err := config.readToken(); err != nil {
-		return nil, err
+		return fullConfig{}, err
 	}
 	if config.ConnectTimeout == 0 {
 		config.ConnectTimeout = 10 * time.Second
 	}
+	return fullConfig{config, source, outlasts, os.Geteuid()}, nil
+}
+
+func newDialer(config Config) (*dialer, error) {
+	full, err := config.complete()
+	if err != nil {
+		return nil, err
+	}
+	return full.dialer()
+}
+
+// dialer finds the servers. If none is named, that takes a connection to this host's daemon.
+func (full fullConfig) dialer() (*dialer, error) {
+	config := full.config
 	if config.Server == "" {
 		warnIfClosed()
 		warnIfDamaged()
 		if path := localSocket(); path != "" {
-			return &dialer{config, []server{{"unix", path}}, outlasts}, nil
+			return &dialer{config, []server{{"unix", path}}, full.outlasts}, nil
 		}
 		config.Server = "tcp://127.0.0.1"
 	}
 	servers, err := parseServers(config.Server)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", source, err)
+		return nil, fmt.Errorf("%s: %w", full.source, err)
 	}
-	return &dialer{config, servers, outlasts}, nil
+	return &dialer{config, servers, full.outlasts}, nil
 }

@@ -11,6 +11,18 @@ import (
 )
 
 func Example() {
+	err := distrilock.Do(context.Background(), "nightly", func(ctx context.Context) error {
+		// Pass ctx to everything that the lock guards: it is cancelled if the lock is lost.
+		fmt.Println("working")
+		return ctx.Err()
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	// Output: working
+}
+
+func ExampleClient_Do() {
 	ctx := context.Background()
 	client, err := distrilock.Connect(ctx)
 	if err != nil {

@@ -151,6 +151,12 @@ func (c *Client) sharedHold(fresh *hold) *hold {
 // retire recycles or closes the connection of a released hold.
 func (c *Client) retire(h *hold) {
 	a := h.claim.params
+	if c.lentFor != nil {
+		if !lender.keep(c, a) {
+			closeAll(c.main)
+		}
+		return
+	}
 	c.mutex.Lock()
 	if c.shared[a.names[0]] == h {
 		delete(c.shared, a.names[0])

@@ -19,17 +19,20 @@ func (k *call) watchSilence() {
 		k.mutex.Lock()
 		c := k.connection
 		k.mutex.Unlock()
-		c.with(func(s *session) {
-			if c == watched && s.requests.replies != replies {
-				silent = 0
-			} else {
-				s.heartbeat()
-			}
-			watched, replies = c, s.requests.replies
-		})
+		// A call without a client has no connection until a daemon has answered.
+		if c != nil {
+			c.with(func(s *session) {
+				if c == watched && s.requests.replies != replies {
+					silent = 0
+				} else {
+					s.heartbeat()
+				}
+				watched, replies = c, s.requests.replies
+			})
+		}
 		if silent == silentIntervalsMax {
 			const text = "the daemon does not answer, so the lock was not acquired; check that the daemon runs"
-			k.abort(&RefusedError{k.client.server.String(), "timeout", text, k.params.names[0]})
+			k.abort(&RefusedError{k.server, "timeout", text, k.params.names[0]})
 			return
 		}
 		if !k.sleep(probeInterval) {

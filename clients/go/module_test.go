@@ -63,7 +63,8 @@ func TestTheManualsProgramWorksAfterEachWayToInstall(t *testing.T) {
 	equal(t, shell(scratch+"/archive", "go build && ./nightly"), finished)
 	equal(t, besideHolder(t, d, exec.Command(scratch+"/archive/nightly"), "nightly"), finished)
 
-	// The same program with endless work is killed; then it meets a restart, and the daemon's end.
+	// The same program with endless work is killed, and kicked; then it meets a restart, and the
+	// daemon's end.
 	written(scratch+"/clone/main.go", strings.Replace(first, "part <= 3", "", 1))
 	shell(scratch+"/clone", "go build")
 	client := d.client(t)
@@ -81,6 +82,11 @@ func TestTheManualsProgramWorksAfterEachWayToInstall(t *testing.T) {
 	check(nightly.Process.Kill())
 	says(t, nightly.Wait(), "killed")
 	eventually("the lock is free", func() bool { return !locked() })
+	nightly = start()
+	d.command("kick", "--reason", "test", must(client.Peek(background, "nightly")).Holders[0].Session)
+	says(t, nightly.Wait(), "exit status 1")
+	equal(t, strings.Contains(log.String(), "the lock nightly is lost: revoked by"), true)
+	log.Reset()
 	nightly = start()
 	d.leave()
 	d.run()

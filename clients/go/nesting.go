@@ -21,21 +21,30 @@ const (
 // watchRuns ends a wait for a lock whose holder waits for this program. A run may be about to
 // release its lock (run --close), so it has to be seen twice.
 func (k *call) watchRuns(runs map[outerRun]bool) {
+	began := k.began
 	for suspect := ""; ; {
-		found := k.heldByRun(runs)
+		k.mutex.Lock()
+		client := k.client
+		k.mutex.Unlock()
+		found := ""
+		if client == nil {
+			began = time.Now() // The call has not reached a daemon yet.
+		} else if !client.main.knowsAllRuns() {
+			found = k.heldByRun(client, runs)
+		}
 		if found != "" && found == suspect {
 			k.abort(failf(ErrDeadlock, "the distrilock run around this program holds the lock %s, and waits for this "+
 				"program to end; acquire it only once, here or there", found))
 			return
 		}
-		if suspect = found; found == "" && time.Since(k.began) > shownWithin || !k.sleep(peekInterval) {
+		if suspect = found; found == "" && time.Since(began) > shownWithin || !k.sleep(peekInterval) {
 			return
 		}
 	}
 }
 
 // heldByRun returns a name that the call cannot get while these runs last.
-func (k *call) heldByRun(runs map[outerRun]bool) string {
+func (k *call) heldByRun(client *Client, runs map[outerRun]bool) string {
 	named := map[string]bool{}
 	for run := range runs {
 		named[run.name] = true
@@ -45,7 +54,7 @@ func (k *call) heldByRun(runs map[outerRun]bool) string {
 			continue
 		}
 		taken := 0
-		for _, holder := range k.client.ancestors.holding(k.ctx, k.client, w.Name) {
+		for _, holder := range client.ancestors.holding(k.ctx, client, w.Name) {
 			if !runs[outerRun{w.Name, holder.Session}] {
 				continue
 			}

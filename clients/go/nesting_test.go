@@ -30,9 +30,10 @@ func underRuns() {
 		{"inner", []Option{Wait(time.Millisecond)}, ErrTimeout},
 	} {
 		inParallel(20, func(int) {
-			err := client.Do(background, call.name, func(context.Context) error { return nil }, call.options...)
-			if !errors.Is(err, call.want) {
-				panic(fmt.Sprintf("%s: got %v, want %v", call.name, err, call.want))
+			for _, do := range []func(context.Context, string, func(context.Context) error, ...Option) error{client.Do, Do} {
+				if err := do(background, call.name, noWork, call.options...); !errors.Is(err, call.want) {
+					panic(fmt.Sprintf("%s: got %v, want %v", call.name, err, call.want))
+				}
 			}
 		})
 	}

@@ -28,6 +28,8 @@ type queues struct {
 	calls uint64
 }
 
+func newQueues() *queues { return &queues{began: time.Now(), byKey: map[queueKey]*callQueue{}} }
+
 // callKind separates calls that must not wait for each other.
 type callKind int
 
