@@ -26,7 +26,7 @@ pub(crate) const LEASE_SECONDS: u64 = 30;
 
 /// The times that daemons derive from it.
 pub(crate) fn timing() -> Timing {
-    Timing::of(Duration::from_secs(LEASE_SECONDS), None, None, Duration::from_secs(45))
+    Timing::new(Duration::from_secs(LEASE_SECONDS), None, None, Duration::from_secs(45))
 }
 
 /// The word for the way that needs no emulated machine.

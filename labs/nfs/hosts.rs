@@ -23,7 +23,7 @@ pub(crate) const LEASE_SECONDS: u64 = 10;
 
 /// The times that daemons derive from the lease.
 pub(crate) fn timing() -> Timing {
-    Timing::of(Duration::from_secs(LEASE_SECONDS), None, None, Duration::from_secs(45))
+    Timing::new(Duration::from_secs(LEASE_SECONDS), None, None, Duration::from_secs(45))
 }
 
 /// The addresses of two machines that are connected: the server's, and that of the hosts.

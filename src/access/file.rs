@@ -115,7 +115,7 @@ const HOLD_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 struct LineStarts(Vec<usize>);
 
 impl LineStarts {
-    fn of(text: &str) -> Self {
+    fn new(text: &str) -> Self {
         let ends = text.bytes().enumerate().filter(|(_, byte)| *byte == b'\n');
         Self(std::iter::once(0).chain(ends.map(|(at, _)| at + 1)).collect())
     }
@@ -306,7 +306,7 @@ impl Rules {
     /// # Errors
     /// What is wrong, and in which line.
     pub(crate) fn parse(text: &str) -> Result<Self, RulesError> {
-        let lines = LineStarts::of(text);
+        let lines = LineStarts::new(text);
         let file = File::parse(text, &lines)?;
         let mut reader = Reader {
             lines,
@@ -477,7 +477,7 @@ mod tests {
                 None, Some(Extent::Exclusive), Some(Extent::Shared), Some(Extent::Slots { of: 5, take: 2 }),
             ]),
         ) {
-            let mut text = format!("[tokens]\nt = [\"{}\"]\n[groups]\none = {ONE:?}\ntwo = {TWO:?}\n", TokenHash::of("t"));
+            let mut text = format!("[tokens]\nt = [\"{}\"]\n[groups]\none = {ONE:?}\ntwo = {TWO:?}\n", TokenHash::from_token("t"));
             text.extend(rules);
             let (rules, file) = (Rules::parse(&text).unwrap(), toml::from_str::<File>(&text).unwrap());
             let want = extent.map(|extent| Want { extent, ..Want::PLAIN });

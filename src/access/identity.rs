@@ -88,8 +88,8 @@ pub(crate) struct UnixPeer {
 }
 
 /// Most sessions have one of these two identities, so each is allocated only once.
-static LOOPBACK: LazyLock<Arc<Identity>> = LazyLock::new(|| Arc::new(Identity::of(Origin::Loopback)));
-static NETWORK: LazyLock<Arc<Identity>> = LazyLock::new(|| Arc::new(Identity::of(Origin::Network)));
+static LOOPBACK: LazyLock<Arc<Identity>> = LazyLock::new(|| Arc::new(Identity::from_origin(Origin::Loopback)));
+static NETWORK: LazyLock<Arc<Identity>> = LazyLock::new(|| Arc::new(Identity::from_origin(Origin::Network)));
 
 /// Names of users by uid, as the system knows them. A known name is not looked up again, even if
 /// the user is renamed.
@@ -105,12 +105,12 @@ enum UserName {
 
 impl Default for Identity {
     fn default() -> Self {
-        Self::of(Origin::Network)
+        Self::from_origin(Origin::Network)
     }
 }
 
 impl Identity {
-    fn of(origin: Origin) -> Self {
+    fn from_origin(origin: Origin) -> Self {
         Self {
             origin,
             is_encrypted: false,
@@ -146,12 +146,12 @@ impl Identity {
         let Ok(peer) = getsockopt(&socket.as_fd(), sockopt::PeerCredentials) else { return Self::of_address(true) };
         let through_private_socket = is_private(socket);
         let peer = UnixPeer { uid: peer.uid(), gid: peer.gid(), through_private_socket };
-        Arc::new(Self::of(Origin::Unix(peer)))
+        Arc::new(Self::from_origin(Origin::Unix(peer)))
     }
 
     /// Root, on a Unix socket that other users can connect to as well.
     pub(super) fn of_root() -> Self {
-        Self::of(Origin::Unix(UnixPeer { uid: 0, gid: 0, through_private_socket: false }))
+        Self::from_origin(Origin::Unix(UnixPeer { uid: 0, gid: 0, through_private_socket: false }))
     }
 
     /// The identity for an HTTP request whose headers say that a reverse proxy has forwarded it. A
@@ -213,11 +213,11 @@ impl Identity {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let unix = |user: User| {
             let peer = UnixPeer { uid: user.uid, gid: user.gid, through_private_socket: false };
-            Self::of(Origin::Unix(peer))
+            Self::from_origin(Origin::Unix(peer))
         };
         match text.split_once(':') {
             None if text == "anyone" => Ok(Self::default()),
-            None if text == "local" => Ok(Self::of(Origin::Loopback)),
+            None if text == "local" => Ok(Self::from_origin(Origin::Loopback)),
             Some(("unix", name)) => {
                 let user = name.parse::<u32>().map_or_else(|_| names::user(name), names::user_of);
                 let user = user.map_err(|error| format!("cannot look up the user {name:?}: {error}"))?;

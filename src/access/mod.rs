@@ -595,8 +595,9 @@ mod tests {
     #[test]
     fn only_proven_names_are_verified() {
         let access = Access::without_rules();
-        let list =
-            |secret| access.set_rules(Rules::parse(&format!("tokens.ci = ['{}']", TokenHash::of(secret))).unwrap());
+        let list = |secret| {
+            access.set_rules(Rules::parse(&format!("tokens.ci = ['{}']", TokenHash::from_token(secret))).unwrap())
+        };
         list("old");
         let ci = access.identify(&Identity::of_address(true), &Token::parse("old").unwrap()).unwrap();
         assert_eq!(access.verified_name(&ci).as_deref(), Some("token:ci"));
@@ -626,7 +627,7 @@ mod tests {
     #[test]
     fn tokens_in_clear() {
         let token = Token::parse("secret").unwrap();
-        let hash = TokenHash::of("secret");
+        let hash = TokenHash::from_token("secret");
         for (who, tokens_in_clear, may) in [
             (Identity::of_address(false), false, false),
             (Identity::of_address(false), true, true),

@@ -155,7 +155,7 @@ impl Rules {
     /// right one.
     #[must_use]
     pub(crate) fn token(&self, token: &Token) -> Option<(Box<str>, TokenHash)> {
-        let hash = TokenHash::of(token.secret());
+        let hash = TokenHash::from_token(token.secret());
         // All are compared, so that the time does not say which one fits.
         let mut found = None;
         for (name, known) in &self.tokens {
@@ -189,7 +189,7 @@ impl Rules {
 
     #[must_use]
     pub(crate) fn picked(&self, who: &Identity) -> Arc<Picked> {
-        let subjects = self.subjects.of(&self.known(who));
+        let subjects = self.subjects.matching(&self.known(who));
         if let Some(picked) = locked(&self.picked).get(&subjects).and_then(Weak::upgrade) {
             return picked;
         }

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Here `unix:root` is subject 0, `group:ops` is 1 and `token:ci` is 2. For root on a Unix socket,
-//! [`Subjects::of`] finds subject 0 by its uid, and adds 1 because 0 is a member of it.
+//! [`Subjects::matching`] finds subject 0 by its uid, and adds 1 because 0 is a member of it.
 //! [`Subjects::rules_and_limit`] then finds the rule, because it mentions subject 1.
 //!
 //! The parser collects the subjects in a [`SubjectTable`], from which [`Subjects::new`] builds the
@@ -108,7 +108,7 @@ impl Subjects {
     }
 
     /// The numbers of the subjects that match an identity, in ascending order.
-    pub(super) fn of(&self, who: &Identity) -> Box<[u32]> {
+    pub(super) fn matching(&self, who: &Identity) -> Box<[u32]> {
         let mut all = self.anyone.clone();
         let none = Vec::new();
         match &who.origin {
@@ -187,7 +187,7 @@ mod tests {
     fn certificates_of_hosts_and_people() {
         let matches = |who, text| {
             let subject = ParsedSubject { who: Some(Who::parse(who).unwrap()), ..ParsedSubject::default() };
-            !Subjects::new(vec![subject], 0).of(&Identity::parse(text).unwrap()).is_empty()
+            !Subjects::new(vec![subject], 0).matching(&Identity::parse(text).unwrap()).is_empty()
         };
         assert!(matches("cert:*.Example.com", "cert:DB1.example.COM") && matches("cert:Alice", "cert:Alice"));
         assert!(!matches("cert:alice", "cert:Alice") && !matches("cert:*.Example.com", "cert:example.com"));

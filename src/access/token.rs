@@ -14,7 +14,7 @@ impl TokenHash {
 
     /// The hash of a token.
     #[must_use]
-    pub fn of(token: &str) -> Self {
+    pub fn from_token(token: &str) -> Self {
         Self(Sha256::digest(token.as_bytes()).into())
     }
 
@@ -49,10 +49,10 @@ mod tests {
     /// The hash that `printf secret | sha256sum` prints; written and read back.
     #[test]
     fn a_hash_is_that_of_sha256sum() {
-        let hash = TokenHash::of("secret");
+        let hash = TokenHash::from_token("secret");
         let text = "sha256:2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
         assert_eq!(hash.to_string(), text);
-        assert!(TokenHash::parse(text).unwrap().is(&hash) && !TokenHash::of("Secret").is(&hash));
+        assert!(TokenHash::parse(text).unwrap().is(&hash) && !TokenHash::from_token("Secret").is(&hash));
         for wrong in ["", "secret", "sha256:", "sha256:2b", &text.replace('2', "g"), &text.replace("2b", "\u{e9}")] {
             assert_eq!(TokenHash::parse(wrong), None, "{wrong}");
         }

@@ -25,7 +25,7 @@ pub(crate) struct Diagnosis {
 impl Diagnosis {
     /// Examines a daemon, given a `checkup` of its lock directory, and whether the caller has found
     /// it short of file descriptors. This never waits for the storage.
-    pub(crate) fn of(shared: &Shared, checkup: &Health, lacks_descriptors: bool) -> Self {
+    pub(crate) fn new(shared: &Shared, checkup: &Health, lacks_descriptors: bool) -> Self {
         let locks = &shared.locks;
         let recorded = &shared.telemetry.problems;
         let settings = locks.name_settings.current();

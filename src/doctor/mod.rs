@@ -147,7 +147,7 @@ fn strangers_can_connect(settings: &Settings) -> bool {
     }
     // TLS keeps strangers out only if every client needs a certificate. If its files cannot be
     // loaded, that is not known, and so it is not assumed.
-    !tls::Loaded::of(settings).is_ok_and(|loaded| loaded.knows_every_client())
+    !tls::Loaded::from_settings(settings).is_ok_and(|loaded| loaded.knows_every_client())
 }
 
 fn reaches_network(address: &SocketAddr) -> bool {

@@ -45,7 +45,7 @@ pub(crate) struct CalendarPeriod {
 impl CalendarPeriod {
     /// Finds the period in which a run begins. Bounds that the client has sent take precedence: if
     /// `zone_of` yields only a fixed offset, computed ones miss a change of the clocks.
-    pub(super) fn of(unit: CalendarUnit, run: &OnceRun) -> Result<Self, CalendarError> {
+    pub(super) fn new(unit: CalendarUnit, run: &OnceRun) -> Result<Self, CalendarError> {
         let at_ms = run.at_ms.and_then(|at_ms| i64::try_from(at_ms).ok()).ok_or(CalendarError::Range)?;
         let at = Timestamp::from_millisecond(at_ms)?;
         let zone = zone_of(run, at)?;

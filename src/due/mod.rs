@@ -103,9 +103,9 @@ pub(crate) struct Waiter {
 impl Serves {
     /// Reads it from a run, which has exactly one of `per`, `key` and `every_ms`. The protocol
     /// refuses any other.
-    pub(crate) fn of(run: &OnceRun) -> Result<Self, CalendarError> {
+    pub(crate) fn from_run(run: &OnceRun) -> Result<Self, CalendarError> {
         if let Some(unit) = run.per {
-            return CalendarPeriod::of(unit, run).map(Self::Calendar);
+            return CalendarPeriod::new(unit, run).map(Self::Calendar);
         }
         Ok(match &run.key {
             Some(key) => Self::Key(key.clone()),
@@ -283,7 +283,7 @@ mod tests {
             end_ms: Some(end.as_millisecond()),
             ..OnceRun::default()
         };
-        Serves::of(&run).unwrap()
+        Serves::from_run(&run).unwrap()
     }
 
     /// A daily job is due again after 23 hours, when summer time begins, and a few seconds early;

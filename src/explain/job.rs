@@ -81,7 +81,7 @@ impl JobStatus {
     /// Judges a job by its last `run` that counts, its latest `attempt`, and what its `schedule`
     /// says about being late. `lock_use` is called only for an attempt without an end: if the lock
     /// is free, that one was cut off.
-    pub(crate) fn of(
+    pub(crate) fn judge(
         run: Option<LastRun>,
         attempt: Option<&Attempt>,
         schedule: Option<&JobSchedule>,

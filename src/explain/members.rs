@@ -22,7 +22,7 @@ use distrilock_protocol::v1::{NameSettings, Pause, PoolMember};
 pub(super) struct MemberSet(Vec<u64>);
 
 impl MemberSet {
-    fn of(size: usize, indexes: impl IntoIterator<Item = usize>) -> Self {
+    fn new(size: usize, indexes: impl IntoIterator<Item = usize>) -> Self {
         let mut words = vec![0; size.div_ceil(64)];
         for index in indexes {
             words[index / 64] |= 1 << (index % 64);
@@ -133,11 +133,11 @@ impl<'a> Members<'a> {
             }
         }
 
-        let set = |indexes: Vec<usize>| MemberSet::of(list.len(), indexes);
+        let set = |indexes: Vec<usize>| MemberSet::new(list.len(), indexes);
         Self {
             own,
             list,
-            all: MemberSet::of(list.len(), 0..list.len()),
+            all: MemberSet::new(list.len(), 0..list.len()),
             open: set(open),
             reserved_for: reserved_for.into_iter().map(|(who, theirs)| (who, set(theirs))).collect(),
             by_label,
@@ -151,7 +151,7 @@ impl<'a> Members<'a> {
     /// Those with these names. Names that the pool does not have are ignored.
     pub(super) fn named(&self, names: &[String]) -> MemberSet {
         let index = |name: &String| self.list.binary_search_by(|member| member.name.cmp(name)).ok();
-        MemberSet::of(self.list.len(), names.iter().filter_map(index))
+        MemberSet::new(self.list.len(), names.iter().filter_map(index))
     }
 
     /// The members that `who` may use: those without a pause, and those reserved for it. `who` has
@@ -174,7 +174,7 @@ impl<'a> Members<'a> {
     /// that were passed to [`Self::new`].
     pub(super) fn demand(&self, selectors: &'a [Selector]) -> Demand<'a> {
         let mut demand =
-            Demand { kinds: Vec::with_capacity(selectors.len()), matching: MemberSet::of(self.count(), []) };
+            Demand { kinds: Vec::with_capacity(selectors.len()), matching: MemberSet::new(self.count(), []) };
         for selector in selectors {
             let kind = self.selected_by(selector);
             demand.matching = demand.matching.or(&kind);
@@ -208,7 +208,10 @@ fn members_by_label<'a>(
         Some(index) => Cow::Borrowed(index),
         None => Cow::Owned(LabelIndex::new(list)),
     };
-    labels.into_iter().map(|(key, value)| ((key, value), MemberSet::of(list.len(), index.having(key, value)))).collect()
+    labels
+        .into_iter()
+        .map(|(key, value)| ((key, value), MemberSet::new(list.len(), index.having(key, value))))
+        .collect()
 }
 
 impl Demand<'_> {

@@ -17,12 +17,12 @@ pub(crate) struct Admission(Clients);
 impl Admission {
     /// # Errors
     /// Why a daemon would refuse to load them.
-    pub(crate) fn of(
+    pub(crate) fn load(
         authorities: &[CertificateDer<'static>],
         lists: Vec<CertificateRevocationListDer<'static>>,
         provider: CryptoProvider,
     ) -> Result<Self, String> {
-        Clients::of(authorities, lists, ClientCertificates::Required, &Arc::new(provider)).map(Self)
+        Clients::new(authorities, lists, ClientCertificates::Required, &Arc::new(provider)).map(Self)
     }
 
     /// Verifies a client's certificate, which any intermediates follow. One that is not valid now
@@ -32,7 +32,7 @@ impl Admission {
     /// Why a daemon would refuse the client.
     pub(crate) fn verify(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
         let (certificate, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-        let moment = match Validity::of(certificate) {
+        let moment = match Validity::from_certificate(certificate) {
             Some(validity) if validity.is_to_come() || validity.has_expired() => {
                 UnixTime::since_unix_epoch(validity.end_since_1970())
             }

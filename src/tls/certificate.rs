@@ -36,7 +36,7 @@ pub struct Validity {
 impl Validity {
     /// Reads it from a certificate. Returns `None` if the bytes are not a certificate.
     #[must_use]
-    pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+    pub fn from_certificate(certificate: &CertificateDer<'_>) -> Option<Self> {
         let fields = signed_part(certificate)?;
         // No other field is a pair of times.
         fields.elements().filter(|field| field.tag == SEQUENCE).find_map(|field| {

@@ -56,7 +56,7 @@ impl AuthorityInUse {
     ) -> Option<Self> {
         let (subject, name) = authority_of(certificate)?;
         let has_list = lists.iter().any(|list| {
-            CrlInfo::of(list).is_some_and(|info| info.issuer == subject)
+            CrlInfo::parse(list).is_some_and(|info| info.issuer == subject)
                 && has_signature_of(list, certificate, provider)
         });
         Some(Self { name, public_key: public_key_of(certificate)?.to_vec(), has_list })
@@ -101,10 +101,10 @@ impl Clients {
             }
             lists.extend(revoked.revocation_lists);
         }
-        let clients = Self::of(&found.certificates, lists, *demand, provider);
+        let clients = Self::new(&found.certificates, lists, *demand, provider);
         clients.map_err(|why| {
             // webpki does not say what it has refused, so the parts are tried one after the other.
-            let fault_with = |lists| Self::of(&found.certificates, lists, *demand, provider).err();
+            let fault_with = |lists| Self::new(&found.certificates, lists, *demand, provider).err();
             if let Some(why) = fault_with(Vec::new()) {
                 return TlsError::Authorities { path: path.clone(), why };
             }
@@ -116,7 +116,7 @@ impl Clients {
     }
 
     /// Builds one webpki verifier for each set of `lists`, all trusting the same `certificates`.
-    pub(super) fn of(
+    pub(super) fn new(
         certificates: &[CertificateDer<'static>],
         lists: Lists,
         demand: ClientCertificates,
@@ -264,7 +264,7 @@ fn sets(lists: Lists) -> Result<(Vec<Lists>, Vec<CrlInfo>), String> {
 fn group_by_authority(lists: Lists) -> Result<Vec<Vec<ParsedList>>, String> {
     let mut groups: Vec<Vec<ParsedList>> = Vec::new();
     for der in lists {
-        let info = CrlInfo::of(&der).ok_or("a revocation list in it is damaged")?;
+        let info = CrlInfo::parse(&der).ok_or("a revocation list in it is damaged")?;
         if has_version_1(&der) {
             return Err(format!(
                 "the list of the authority {} has version 1, and only version 2 is supported; make it again with a \
@@ -431,7 +431,7 @@ mod tests {
 
     fn clients(authorities: &[&Issuer], lists: Lists) -> Clients {
         let authorities: Vec<_> = authorities.iter().map(|authority| authority.der().clone()).collect();
-        Clients::of(&authorities, lists, ClientCertificates::Required, &Arc::new(super::super::provider())).unwrap()
+        Clients::new(&authorities, lists, ClientCertificates::Required, &Arc::new(super::super::provider())).unwrap()
     }
 
     fn is_revoked(clients: &Clients, by: &Issuer, serial: u64, between: &[&Issuer]) -> bool {
@@ -493,7 +493,7 @@ mod tests {
             let mut params = params("client", 1);
             params.not_after = rcgen::date_time_ymd(year, 2, 3);
             let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-            let validity = Validity::of(certificate.der()).unwrap();
+            let validity = Validity::from_certificate(certificate.der()).unwrap();
             assert_eq!(validity.to_string(), format!("{year}-02-03T00:00:00Z"));
             assert!(!validity.is_to_come());
         }

@@ -56,7 +56,7 @@ impl Expiry {
         let mut by_authority: BTreeMap<_, Validity> = BTreeMap::new();
         for certificate in certificates {
             if let Some((subject, name)) = authority_of(certificate)
-                && let Some(validity) = Validity::of(certificate)
+                && let Some(validity) = Validity::from_certificate(certificate)
                 && !is_forgotten(validity)
             {
                 let latest = by_authority.entry((name, subject, public_key_of(certificate))).or_insert(validity);
@@ -109,7 +109,7 @@ pub(crate) struct RenewalNotice {
 impl RenewalNotice {
     /// The notice of these certificates, if there are any. `directory` is that of
     /// [`directory_of_authority`].
-    pub(crate) fn of(mut announced: Vec<Expiry>, directory: Option<&Path>) -> Option<Self> {
+    pub(crate) fn new(mut announced: Vec<Expiry>, directory: Option<&Path>) -> Option<Self> {
         if announced.is_empty() {
             return None;
         }

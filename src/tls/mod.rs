@@ -77,7 +77,7 @@ pub(crate) struct Examined {
 /// # Errors
 /// Why a daemon cannot use it.
 pub(crate) fn examine(settings: &Settings) -> Option<Result<Examined, TlsError>> {
-    let examined = TlsPaths::of(settings).and_then(|paths| examine_loaded(&paths, Loaded::read(&paths)));
+    let examined = TlsPaths::from_settings(settings).and_then(|paths| examine_loaded(&paths, Loaded::read(&paths)));
     match examined {
         Err(TlsError::NoCertificate { .. }) if settings.tls_cert.is_none() => None,
         examined => Some(examined),
@@ -123,7 +123,7 @@ pub(crate) fn is_signed_by(certificate: &CertificateDer<'_>, authority: Certific
 /// Like [`is_signed_by`], but as of the certificate's last valid moment, so it may have expired.
 #[must_use]
 pub(crate) fn was_signed_by(certificate: &CertificateDer<'_>, authority: CertificateDer<'_>) -> bool {
-    let Some(validity) = Validity::of(certificate) else { return false };
+    let Some(validity) = Validity::from_certificate(certificate) else { return false };
     is_signed_at(certificate, authority, UnixTime::since_unix_epoch(validity.end_since_1970()))
 }
 
@@ -149,7 +149,7 @@ pub(crate) fn validity_of_authority(
     {
         issuers.retain(|authority| public_key_of(authority) == public_key_of(signer));
     }
-    issuers.into_iter().filter_map(Validity::of).max_by_key(Validity::end)
+    issuers.into_iter().filter_map(Validity::from_certificate).max_by_key(Validity::end)
 }
 
 /// The authority that `distrilock cert` keeps beside the daemon's files. A daemon that asks for no
@@ -164,8 +164,8 @@ impl Loaded {
     ///
     /// # Errors
     /// If a file is not there or cannot be used.
-    pub(crate) fn of(settings: &Settings) -> Result<Self, TlsError> {
-        Self::read(&TlsPaths::of(settings)?)
+    pub(crate) fn from_settings(settings: &Settings) -> Result<Self, TlsError> {
+        Self::read(&TlsPaths::from_settings(settings)?)
     }
 
     /// Whether a client without a certificate is refused.
@@ -262,7 +262,7 @@ mod tests {
         std::fs::write(&certificate, signed.pem()).unwrap();
         let settings =
             Settings::parse_from(["distrilockd", "--tls-cert", certificate.as_str(), "--tls-key", key.as_str()]);
-        let paths = TlsPaths::of(&settings).unwrap();
+        let paths = TlsPaths::from_settings(&settings).unwrap();
         let examined = |name: &str| {
             let denied =
                 TlsError::Read { path: PathBuf::from(file(name)), error: io::ErrorKind::PermissionDenied.into() };

@@ -68,7 +68,8 @@ impl OwnCertificate {
         }
         // Only the certificate's own issuer is judged. Clients may not need the rest of the chain.
         let is_intermediate = |it: &&CertificateDer<'_>| names_as_issuer(&self.chain[0], it) && !is_self_issued(it);
-        let issuers: Vec<Validity> = self.chain[1..].iter().filter(is_intermediate).filter_map(Validity::of).collect();
+        let issuers: Vec<Validity> =
+            self.chain[1..].iter().filter(is_intermediate).filter_map(Validity::from_certificate).collect();
         let is_invalid = |issuer: &Validity| issuer.has_expired() || issuer.is_to_come();
         if !issuers.is_empty() && issuers.iter().all(is_invalid) {
             return Err(TlsError::InvalidIntermediate { path });
@@ -105,7 +106,7 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 
 /// Until when the first one is valid, which is the daemon's.
 pub(super) fn validity_of(chain: &[CertificateDer<'_>], path: &Path) -> Result<Validity, TlsError> {
-    chain.first().and_then(Validity::of).ok_or_else(|| TlsError::NoValidity { path: path.to_owned() })
+    chain.first().and_then(Validity::from_certificate).ok_or_else(|| TlsError::NoValidity { path: path.to_owned() })
 }
 
 /// The key in a file that not everybody can read. Its group may read it: that is how the packaged

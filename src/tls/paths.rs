@@ -52,7 +52,7 @@ impl TlsPaths {
     ///
     /// # Errors
     /// If clients are to have certificates, and nothing says from whom.
-    pub(crate) fn of(settings: &Settings) -> Result<Self, TlsError> {
+    pub(crate) fn from_settings(settings: &Settings) -> Result<Self, TlsError> {
         // libsystemd ignores a path that is not UTF-8, so the variable is read directly as well.
         // Otherwise the authorities in such a directory would be missed.
         let directory =

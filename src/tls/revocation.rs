@@ -30,7 +30,7 @@ pub(super) struct CrlInfo {
 }
 
 impl CrlInfo {
-    pub(super) fn of(list: &CertificateRevocationListDer<'_>) -> Option<Self> {
+    pub(super) fn parse(list: &CertificateRevocationListDer<'_>) -> Option<Self> {
         let fields = signed_part(list)?;
         // Skip the version, an integer that may be absent, and the signature algorithm. The issuer,
         // `thisUpdate` and the optional `nextUpdate` follow.
@@ -97,7 +97,7 @@ pub(crate) fn revoked_by(
     list: &CertificateRevocationListDer<'_>,
 ) -> Option<Vec<(Vec<u8>, SystemTime)>> {
     let (subject, _) = authority_of(authority)?;
-    CrlInfo::of(list).filter(|head| head.issuer == subject)?;
+    CrlInfo::parse(list).filter(|head| head.issuer == subject)?;
     // The daemon's verifier reads lists with this parser too. Every entry has to be readable: a
     // list that was written again from only some of them would let revoked clients back in.
     let entries = BorrowedCertRevocationList::from_der(list).ok()?;

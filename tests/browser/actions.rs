@@ -15,7 +15,7 @@ use crate::page::{is_content, open, session, shows, text, write};
 /// Everybody may lock, anna may reserve, and ops may do all to `rig` and `deploy`. Each token is
 /// its own name.
 fn daemon_with_rules(folder: &TempDir) -> Daemon {
-    let tokens = ["anna", "ops"].map(|name| format!("{name} = [\"{}\"]\n", TokenHash::of(name))).concat();
+    let tokens = ["anna", "ops"].map(|name| format!("{name} = [\"{}\"]\n", TokenHash::from_token(name))).concat();
     let rules = r#"
         [[rule]]
         who = ["anyone"]

@@ -246,7 +246,7 @@ fn the_page_asks_for_a_token_and_checks_it() {
     let text = format!(
         "{}[[rule]]\nwho = [\"token:ops\"]\nmay = [\"look\"]\n[tokens]\nops = [\"{}\"]\n",
         rule("anyone", "lock"),
-        TokenHash::of("open-sesame")
+        TokenHash::from_token("open-sesame")
     );
     fs::write(&rules, text).expect("the folder is ours");
     let daemon = Daemon::setup().flag("--access", rules.to_str().expect("text")).start();

@@ -97,7 +97,7 @@ pub(crate) const QUICKLY: &str = r#"
 const PROVEN: [&str; 4] = ["postgres", "deploy", "billing", "chen"];
 
 pub(crate) fn rules() -> String {
-    let tokens = PROVEN.map(|user| format!("{user} = [\"{}\"]\n", TokenHash::of(user)));
+    let tokens = PROVEN.map(|user| format!("{user} = [\"{}\"]\n", TokenHash::from_token(user)));
     format!("[[rule]]\nwho = [\"anyone\"]\nmay = [\"lock\", \"configure\"]\n[tokens]\n{}", tokens.concat())
 }
 

@@ -24,7 +24,7 @@ impl Site {
         let rules = format!(
             "tokens.ci = ['{}']\nrule = [{{who = ['token:ci'], may = [{rights}]}}, \
              {{who = ['unix:{}'], may = ['lock', 'configure']}}]",
-            TokenHash::of("runner"),
+            TokenHash::from_token("runner"),
             nix::unistd::geteuid()
         );
         let file = folder.path().join("access.toml");

@@ -521,7 +521,8 @@ fn failures_never_pause_the_last_of_a_kind() {
 
 /// Everybody may reserve, and `ops` may configure. Each token is its own secret.
 fn lab() -> Site {
-    let tokens = ["alice", "bob", "ops"].map(|name| format!("tokens.{name} = ['{}']\n", TokenHash::of(name))).concat();
+    let tokens =
+        ["alice", "bob", "ops"].map(|name| format!("tokens.{name} = ['{}']\n", TokenHash::from_token(name))).concat();
     let rules = "rule = [{who = ['anyone'], may = ['lock', 'reserve']}, {who = ['token:ops'], may = ['configure']}]";
     Site::new(&(tokens + rules))
 }

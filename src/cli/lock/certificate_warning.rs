@@ -60,7 +60,7 @@ fn notice_for(period: &Period) -> Option<Duration> {
 }
 
 fn warning(certificates: &Certificates<'_>, is_near_end: impl Fn(Validity) -> bool) -> Option<String> {
-    let first = |chain: &[CertificateDer<'_>]| chain.first().and_then(Validity::of);
+    let first = |chain: &[CertificateDer<'_>]| chain.first().and_then(Validity::from_certificate);
     let all = [
         ("this host's certificate", first(certificates.own)),
         ("the daemon's certificate", first(certificates.server)),

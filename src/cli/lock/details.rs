@@ -37,7 +37,7 @@ pub(crate) struct LockDetails {
 impl LockDetails {
     /// Completes a lock that was peeked at with the settings that a peek has no room for, or that
     /// release 0.4 leaves out. If the daemon does not give them, the lock stays as it is.
-    pub(crate) async fn of(client: &Client, mut lock: LockView) -> Self {
+    pub(crate) async fn fetch(client: &Client, mut lock: LockView) -> Self {
         let own = client.settings_of(&lock.lock).await.ok().flatten();
         if let Some(own) = &own {
             // The peek also has the pauses of patterns, which must stay. A pattern has no hosts, so
@@ -192,7 +192,7 @@ impl Membership {
         let mut all = Vec::new();
         for pool in pools {
             let peeked = client.peek_with_delay(pool, true).await?;
-            all.push(Self { member: member.to_owned(), pool: LockDetails::of(client, peeked.into()).await.lock });
+            all.push(Self { member: member.to_owned(), pool: LockDetails::fetch(client, peeked.into()).await.lock });
         }
         Ok(all)
     }

@@ -86,10 +86,10 @@ pub(crate) enum Verifier {
 impl OuterRun {
     /// All runs around this process, the innermost first.
     pub(crate) fn all() -> Vec<Self> {
-        Self::of(|name| env::var(name).ok())
+        Self::from_variables(|name| env::var(name).ok())
     }
 
-    fn of(look_up: impl Fn(&str) -> Option<String>) -> Vec<Self> {
+    fn from_variables(look_up: impl Fn(&str) -> Option<String>) -> Vec<Self> {
         let variable = |name| look_up(name).unwrap_or_default();
         let guard = variable(guard_socket::VARIABLE);
         let descriptor = variable(DESCRIPTOR);
@@ -125,7 +125,7 @@ impl OuterRun {
     }
 
     pub(super) fn described_by(variables: &[(String, String)]) -> Vec<Self> {
-        Self::of(|wanted| variables.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone()))
+        Self::from_variables(|wanted| variables.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone()))
     }
 
     pub(crate) fn holds(&self, name: &str) -> bool {
@@ -217,7 +217,7 @@ impl LockEnvironment {
             (OUTER, encode_runs(&OuterRun::all())),
             (job::VARIABLE, client.job_variable()),
         ];
-        Self { values: only_set(values), pools: PoolEnvironment::of(held) }
+        Self { values: only_set(values), pools: PoolEnvironment::from_held(held) }
     }
 
     /// Tells CMD that this run has no lock for it (`--run-anyway`). Outer runs are still listed.
@@ -299,7 +299,7 @@ mod tests {
 
     fn read(environment: &LockEnvironment) -> Vec<OuterRun> {
         let variables: HashMap<&str, &String> = environment.values.iter().map(|(name, value)| (*name, value)).collect();
-        OuterRun::of(|name| variables.get(name).map(ToString::to_string))
+        OuterRun::from_variables(|name| variables.get(name).map(ToString::to_string))
     }
 
     fn run(names: &str, session: &str, verifier: Verifier) -> OuterRun {

@@ -47,7 +47,7 @@ pub(super) struct PoolEnvironment {
 
 impl PoolEnvironment {
     /// Describes the pools among these locks, and warns of what the variables cannot express.
-    pub(super) fn of(held: &Held) -> Self {
+    pub(super) fn from_held(held: &Held) -> Self {
         let pools: Vec<_> = held.locks().iter().filter_map(|it| Some((it.name.as_str(), it.share.as_ref()?))).collect();
         warn_of_ambiguities(&pools);
         Self::of_shares(&pools)

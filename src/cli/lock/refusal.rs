@@ -137,7 +137,7 @@ async fn obstacle(client: &Client, options: &AcquireOptions, name: &LockName) ->
     let delay_after_loss = lock.delay.clone().filter(|delay| AFTER_LOSS.contains(&delay.cause));
     let mut obstacle = if options.pool.is(name) {
         // A pool's answer depends on its members, which a peek does not list.
-        LockDetails::of(client, lock).await.obstacle(&options.pool.request(name))?
+        LockDetails::fetch(client, lock).await.obstacle(&options.pool.request(name))?
     } else {
         obstacle_of_name(&lock, mode_of(options, name))?
     };

@@ -42,7 +42,7 @@ impl Ending {
         }
     }
 
-    fn of(status: WaitStatus) -> Option<Self> {
+    fn from_status(status: WaitStatus) -> Option<Self> {
         if let Some(number) = status.terminating_signal() {
             // A real-time signal is one that nix has no name for.
             return Some(match Signal::try_from(number) {
@@ -66,7 +66,7 @@ pub(crate) fn next_event() -> Result<ChildEvent, Errno> {
     if status.continued() {
         return Ok(ChildEvent::Continued(pid));
     }
-    if let Some(ending) = Ending::of(status) {
+    if let Some(ending) = Ending::from_status(status) {
         return Ok(ChildEvent::Ended(pid, ending));
     }
     let by = status.stopping_signal().and_then(|number| Signal::try_from(number).ok());
@@ -91,7 +91,7 @@ pub(crate) fn wait_for(child: Pid) -> Option<Ending> {
     let child = process::Pid::from_raw(child.as_raw())?;
     loop {
         match process::waitpid(Some(child), WaitOptions::empty()) {
-            Ok(Some((_, status))) => return Ending::of(status),
+            Ok(Some((_, status))) => return Ending::from_status(status),
             Err(rustix::io::Errno::INTR) => {}
             Ok(None) | Err(_) => return None,
         }

@@ -5,7 +5,7 @@
 //! `listed` is a process's number in /proc, and its number *here* is the one in our own PID
 //! namespace, which kill(2) takes. They differ only if [`Numbering::depth`] is not 0; `proc_files`
 //! has an example. Our number cannot then be translated into that of /proc: [`is_ancestor`] and
-//! [`is_descendant`] return `None`, [`has_ended`] returns false, and [`ProcessHandle::of`] finds
+//! [`is_descendant`] return `None`, [`has_ended`] returns false, and [`ProcessHandle::from_pid`] finds
 //! only our ancestors.
 
 use std::os::unix::fs::MetadataExt;
@@ -227,7 +227,7 @@ impl PartialEq for ProcessHandle {
 /// What a process is and does. A command finds its script or its outer run with these.
 impl ProcessHandle {
     /// The process that has this number here.
-    pub(crate) fn of(pid: Pid) -> Option<Self> {
+    pub(crate) fn from_pid(pid: Pid) -> Option<Self> {
         match Numbering::read()?.depth {
             0 => Self::find(pid.as_raw()),
             // Another namespace may have the same number, so only our ancestors are certain.
@@ -465,7 +465,7 @@ mod tests {
         let mut top = std::process::Command::new("sh").args(["-c", script]).stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(top.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let child = ProcessHandle::of(Pid::from_raw(line.trim().parse().unwrap())).unwrap();
+        let child = ProcessHandle::from_pid(Pid::from_raw(line.trim().parse().unwrap())).unwrap();
         let top_pid = Pid::from_raw(top.id().cast_signed());
         let between: Vec<_> = child.ancestors().take_while(|ancestor| ancestor.pid() != Some(top_pid)).collect();
         let has_passed = child.has_ancestor(|ancestor| {
@@ -490,7 +490,7 @@ mod tests {
         for send in [signal_exactly, signal_by_number] {
             let mut child = std::process::Command::new("sleep").arg("100").spawn().unwrap();
             let pid = Pid::from_raw(child.id().cast_signed());
-            let (started, listed) = ProcessHandle::of(pid).unwrap().birth();
+            let (started, listed) = ProcessHandle::from_pid(pid).unwrap().birth();
             assert_eq!(send(pid, listed, started - 1, Signal::SIGTERM), Err(Errno::ESRCH));
             assert_eq!(send(pid, listed, started, Signal::SIGKILL), Ok(()));
             assert_eq!(child.wait().unwrap().signal(), Some(Signal::SIGKILL as i32));

@@ -118,7 +118,7 @@ mod tests {
         let mut command = Command::new(program);
         let mut child = command.args(["-c", "read line"]).stdin(Stdio::piped()).spawn().unwrap();
         let pid = Pid::from_raw(child.id().cast_signed());
-        let process = ProcessHandle::of(pid).expect("it lives");
+        let process = ProcessHandle::from_pid(pid).expect("it lives");
         assert!(process.is_alive() && ProcessHandle::all().contains(&process));
         assert!(descendants().iter().any(|process| process.pid() == Some(pid)));
         assert_eq!(process.signal(Signal::SIGKILL), Ok(()));

@@ -12,7 +12,7 @@ pub(crate) struct Incident {
 }
 
 /// Returns the failure and then the gap, as far as the job has had them.
-pub(crate) fn of(lock: &LockView) -> Vec<Incident> {
+pub(crate) fn from_view(lock: &LockView) -> Vec<Incident> {
     let Some(schedule) = &lock.schedule else { return Vec::new() };
     let mut incidents = Vec::new();
     if let Some(failure) = &schedule.last_failure {

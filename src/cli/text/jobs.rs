@@ -35,7 +35,7 @@ pub(crate) struct Row {
 
 impl<'a> Job<'a> {
     /// `None` if no run is remembered.
-    pub(crate) fn of(lock: &'a LockView, is_held: bool) -> Option<Self> {
+    pub(crate) fn from_view(lock: &'a LockView, is_held: bool) -> Option<Self> {
         let known = lock.run.is_some() || lock.attempt.is_some();
         if !known {
             return None;
@@ -142,7 +142,7 @@ mod tests {
 
     fn said(lock: Value, is_held: bool) -> (String, [String; 3]) {
         let lock: LockView = serde_json::from_value(lock).unwrap();
-        let job = Job::of(&lock, is_held).unwrap();
+        let job = Job::from_view(&lock, is_held).unwrap();
         let Row { state, host, note } = job.row();
         (job.sentence(), [state, host, note])
     }

@@ -175,7 +175,7 @@ pub(crate) struct SlotUse {
 
 impl SlotUse {
     /// `None` if the lock is not held in slots.
-    pub(crate) fn of(lock: &LockView) -> Option<Self> {
+    pub(crate) fn from_view(lock: &LockView) -> Option<Self> {
         Some(Self { slots: lock.holders.iter().find_map(|holder| holder.slots)?, taken: lock.slots_taken() })
     }
 }
@@ -204,7 +204,7 @@ pub(crate) fn lock_to_json(lock: &LockView) -> Value {
     object["contender"] = json!(lock.contender);
     object["holders_total"] = json!(lock.holder_count());
     object["waiters_total"] = json!(lock.waiter_count());
-    if let Some(SlotUse { taken, slots }) = SlotUse::of(lock) {
+    if let Some(SlotUse { taken, slots }) = SlotUse::from_view(lock) {
         object["slots"] = json!(slots);
         object["slots_taken"] = json!(taken);
     }

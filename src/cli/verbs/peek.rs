@@ -62,7 +62,7 @@ async fn report_on(
         Depth::Full => holders::peek_until_known(client, &options.names, name).await?,
         Depth::Brief => holders::peek(client, &options.names, name).await?,
     };
-    let mut known = LockDetails::of(client, lock).await;
+    let mut known = LockDetails::fetch(client, lock).await;
     // Ask for the waiters even if the peek shows none: only a list says whether some may be
     // missing.
     if in_full || options.json || known.lock.is_locked() {
@@ -185,7 +185,7 @@ fn everything(LockDetails { lock, own }: &LockDetails) -> Vec<String> {
     if let Some((number, by)) = lock.sequence.as_ref().and_then(|it| it.sequence.zip(it.by.as_ref())) {
         lines.push(format!("its highest sequence number is {number}, granted to {by}"));
     }
-    lines.extend(Job::of(lock, lock.is_worked_under()).map(|job| job.sentence()));
+    lines.extend(Job::from_view(lock, lock.is_worked_under()).map(|job| job.sentence()));
     lines
 }
 
@@ -206,7 +206,7 @@ fn state(lock: &LockView, depth: Depth) -> Vec<String> {
         add_holder(&name, holder, depth, &mut lines);
     }
     lines.extend(lock.holders_total.map(|total| format!("{name} is held by {total} sessions in all")));
-    lines.extend(SlotUse::of(lock).map(|used| format!("{used} are held")));
+    lines.extend(SlotUse::from_view(lock).map(|used| format!("{used} are held")));
     lines.extend(lock.pool.as_ref().map(|pool| format!("{name} is a pool, {}", pools::in_use(pool))));
     lines.extend(lock.delay.as_ref().map(|delay| format!("{name} is in a {}", delay::describe(delay))));
     lines.extend(lock.delay.as_ref().and_then(delay::proxy));

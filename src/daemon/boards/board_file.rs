@@ -123,7 +123,7 @@ struct Modified {
 }
 
 impl Modified {
-    fn of(metadata: &fs::Metadata) -> Self {
+    fn from_metadata(metadata: &fs::Metadata) -> Self {
         Self { seconds: metadata.mtime(), nanoseconds: metadata.mtime_nsec() }
     }
 }
@@ -400,7 +400,7 @@ fn open_board<C>(dir: &DaemonDir, name: String) -> io::Result<BoardFile<C>> {
         Ok(bytes) if bytes <= FILE_BYTES_MAX => bytes,
         _ => return Err(io::ErrorKind::FileTooLarge.into()),
     };
-    let written = Modified::of(&metadata);
+    let written = Modified::from_metadata(&metadata);
     // The lock is tested before the content is read. If the daemon is found dead, the content is
     // then the last that it wrote.
     let runs = file.is_locked(ALL)?;
@@ -445,7 +445,7 @@ impl<C: BoardContent> BoardFile<C> {
     fn refresh_metadata(&mut self) -> io::Result<()> {
         let metadata = self.file.metadata()?;
         let size = usize::try_from(metadata.size()).unwrap_or(usize::MAX);
-        self.written = Modified::of(&metadata);
+        self.written = Modified::from_metadata(&metadata);
         self.bytes = size.min(FILE_BYTES_MAX);
         Ok(())
     }

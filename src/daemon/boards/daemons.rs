@@ -126,7 +126,7 @@ impl DaemonList {
     /// `boards` are those of the other daemons, except for `unread_boards` that could not be read.
     /// `live` has the daemons that `membership` has found. It may include this daemon, whose host
     /// and process are `own`.
-    pub(super) fn of(
+    pub(super) fn new(
         boards: &[FoundBoard<Board>],
         unread_boards: usize,
         live: io::Result<Vec<Daemon>>,
@@ -206,7 +206,7 @@ mod tests {
             found(1, current.clone(), false, 7),
             found(9, current, false, 7),
         ];
-        let list = DaemonList::of(&boards, 0, Err(io::Error::other("it hangs")), ("db1", 9));
+        let list = DaemonList::new(&boards, 0, Err(io::Error::other("it hangs")), ("db1", 9));
         let states: Vec<_> = list.daemons.iter().map(|daemon| daemon.state).collect();
         assert_eq!(states, [Running, Silent, Running, Draining, Restarting, Dead]);
         let shown = |index: usize| serde_json::to_value(&list.daemons[index]).unwrap();

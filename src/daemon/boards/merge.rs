@@ -31,7 +31,7 @@ impl RemoteLocks {
     /// slice has those of running daemons first, and then those of dead ones, the latest first.
     /// The clock by which the queue of all daemons orders waiters is `ahead_ms` ahead of this
     /// process's.
-    pub(super) fn of(boards: &[FoundBoard<Board>], node: &str, begun_ms: u64, ahead_ms: Option<i64>) -> Self {
+    pub(super) fn from_boards(boards: &[FoundBoard<Board>], node: &str, begun_ms: u64, ahead_ms: Option<i64>) -> Self {
         let mut merged = Self { read: Some(Instant::now()), ..Self::default() };
         let reading = ReadContext {
             node,
@@ -136,7 +136,7 @@ fn competing(boards: &[FoundBoard<Board>]) -> Vec<&Board> {
 }
 
 /// Where and when boards were read. The first three fields are the arguments of
-/// [`RemoteLocks::of`].
+/// [`RemoteLocks::from_boards`].
 struct ReadContext<'a> {
     node: &'a str,
     begun_ms: u64,
@@ -284,7 +284,7 @@ mod tests {
             let board = Arc::new(Board::read(board.to_string().as_bytes()).unwrap());
             FoundBoard { board, runs: true, age_ms: 0, lived_ms: 0 }
         };
-        RemoteLocks::of(&boards.iter().map(found).collect::<Vec<_>>(), "x", now_ms(), Some(0))
+        RemoteLocks::from_boards(&boards.iter().map(found).collect::<Vec<_>>(), "x", now_ms(), Some(0))
     }
 
     fn places(boards: &[Value]) -> String {

@@ -391,7 +391,7 @@ impl BoardThread {
         // The queue's clock is needed only to order waiters. A board has `ahead_ms` only with some.
         let has_waiters = found.iter().any(|found| found.runs && found.board.ahead_ms.is_some());
         let queue_ahead_ms = if has_waiters { self.queue_ahead_ms() } else { None };
-        let mut merged = RemoteLocks::of(found, &self.boards.node, begun_ms, queue_ahead_ms);
+        let mut merged = RemoteLocks::from_boards(found, &self.boards.node, begun_ms, queue_ahead_ms);
         if self.competes {
             // The waiters here are outside the queue, so its order says nothing about them.
             for part in merged.queues.values_mut().flat_map(|queue| &mut queue.parts) {
@@ -406,7 +406,7 @@ impl BoardThread {
     fn list_daemons(&self, found: &[FoundBoard<Board>]) {
         let this_daemon = (self.boards.node.as_str(), std::process::id());
         let live = live_daemons(&self.boards.locks.storage.lock_dir);
-        let list = DaemonList::of(found, self.read_cache.unread, live, this_daemon);
+        let list = DaemonList::new(found, self.read_cache.unread, live, this_daemon);
         self.boards.daemons.finish(Instant::now(), Some(Arc::new(list)));
     }
 }

@@ -61,7 +61,7 @@ impl Tls {
     /// # Errors
     /// If it is not there or cannot be used.
     pub(crate) fn load(settings: &Settings) -> Result<Self, TlsError> {
-        let loaded = Mutex::new(Loaded::of(settings)?);
+        let loaded = Mutex::new(Loaded::from_settings(settings)?);
         Ok(Self {
             loaded,
             seen: SeenClients::default(),
@@ -252,7 +252,7 @@ impl Tls {
     /// Which certificates expire soon, or have done so lately.
     pub(crate) fn renewal_notice(&self) -> Option<RenewalNotice> {
         let announced = self.expiries_where(is_announced);
-        RenewalNotice::of(announced, locked(&self.loaded).directory.as_deref())
+        RenewalNotice::new(announced, locked(&self.loaded).directory.as_deref())
     }
 
     fn expiries_where(&self, is_wanted: fn(Validity) -> bool) -> Vec<Expiry> {

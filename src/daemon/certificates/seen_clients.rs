@@ -59,8 +59,8 @@ impl Sighting {
         if chain.iter().map(|certificate| certificate.len()).sum::<usize>() > CERTIFICATE_CHAIN_BYTES_MAX {
             return None;
         }
-        let mut validity = Validity::of(chain.first()?)?;
-        for intermediate in chain[1..].iter().filter_map(Validity::of) {
+        let mut validity = Validity::from_certificate(chain.first()?)?;
+        for intermediate in chain[1..].iter().filter_map(Validity::from_certificate) {
             // The client got in without an intermediate that had already expired, so the end of
             // such a one does not matter.
             let was_valid = intermediate.end_since_1970().as_secs() >= since_unix_ms / 1000;

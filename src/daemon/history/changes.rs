@@ -80,7 +80,7 @@ impl Changes {
     }
 
     /// Returns the changes of a lock in their order, and then the pauses of matching patterns.
-    pub(super) fn of(&self, lock: &str) -> Vec<&HistoryChange> {
+    pub(super) fn for_lock(&self, lock: &str) -> Vec<&HistoryChange> {
         let change_at = |position: &usize| &self.all[*position].1;
         let mut changes = Vec::new();
         if let Some(positions) = self.by_name.get(lock) {

@@ -69,7 +69,7 @@ impl Ongoing {
 
         let mut by_id = HashMap::new();
         for NamedClaim { name, mut claim, is_held } in locks.shards.claims().flatten() {
-            let mark = history.marks.of(&name, &claim);
+            let mark = history.marks.get(&name, &claim);
             mark.remove_inherited_wait(&mut claim, is_held);
             // A hold also counts, however young it is, if the wait for it was long enough.
             let lasted_ms = now_ms.saturating_sub(claim.since.0).max(claim.waited.0);

@@ -31,7 +31,7 @@ struct Resize {
 }
 
 /// Tells `usage` the lock's size over time, and returns whether any size is known; if not, it is 1.
-/// The `changes` that have a size must be sorted by time, as `Changes::of` returns them.
+/// The `changes` that have a size must be sorted by time, as `Changes::for_lock` returns them.
 pub(super) fn add_sizes(changes: &[&HistoryChange], mut holds: Vec<SizedHold>, usage: &mut Usage) -> bool {
     let mut resizes = Vec::new();
     for change in changes {

@@ -41,7 +41,7 @@ impl Subject<'_> {
         let mut events = events.filter(|event| !event.is_skipped()).peekable();
         events.peek()?;
         let mut tally = Tally::default();
-        let changes = self.changes.of(self.lock);
+        let changes = self.changes.for_lock(self.lock);
         let paused_members = self.add_pauses(&changes, &mut tally.usage);
         let mut sized_holds = Vec::new();
         let mut is_pool = false;
@@ -111,7 +111,7 @@ impl Subject<'_> {
     /// The pauses of the whole pool are under `None`.
     fn pauses_by_member(&self) -> HashMap<Option<&str>, Vec<Interval>> {
         let mut pauses = HashMap::<Option<&str>, Vec<Interval>>::new();
-        for pause in self.changes.of(self.lock).into_iter().filter(|change| change.is_pause()) {
+        for pause in self.changes.for_lock(self.lock).into_iter().filter(|change| change.is_pause()) {
             let paused = Interval { from_ms: pause.at_ms, until_ms: ended_ms(pause) };
             pauses.entry(pause.member.as_deref()).or_default().push(paused);
         }

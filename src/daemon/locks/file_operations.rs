@@ -185,20 +185,20 @@ impl Locks {
     /// This precedes the operation's calls. A release is thus recorded before its member is free,
     /// even for an immediate retry, and nothing comes between a lock's proof and its grant (I3).
     fn exchange_last_uses(&self, pool: &LockName, op: FileOp, mode: Option<Mode>) {
-        let mut released = self.shards.of(pool).take_released_members(pool);
+        let mut released = self.shards.engine_for(pool).take_released_members(pool);
         // These were lost with the file's lock, perhaps long ago, and must not count as the latest.
         if mode != Some(Mode::POOL) {
             released.clear();
         }
         let chooses_members = matches!(op, FileOp::TakeFromPool { .. })
-            && self.shards.of(pool).plan(pool).is_some_and(|plan| plan.depends_on_last_use());
+            && self.shards.engine_for(pool).plan(pool).is_some_and(|plan| plan.depends_on_last_use());
         if released.is_empty() && !chooses_members {
             return;
         }
         let lock_dir = &self.storage.lock_dir;
         let used = lock_dir.last_used.exchange(&lock_dir.dir, pool, &released);
         if !used.is_empty() {
-            self.shards.of(pool).record_used_members(pool, &used);
+            self.shards.engine_for(pool).record_used_members(pool, &used);
         }
     }
 
@@ -304,7 +304,7 @@ impl Locks {
         let joins_holders = op.joins();
         let slots_mode = op.slots().map(|(of, _)| Mode::Slots(of));
         let plan = match op {
-            FileOp::TakeFromPool { .. } => self.shards.of(name).plan(name),
+            FileOp::TakeFromPool { .. } => self.shards.engine_for(name).plan(name),
             _ => None,
         };
         let mut sheds_left = SHEDS_PER_CALL_MAX;
@@ -355,7 +355,7 @@ impl Locks {
             let busy_places = search.into_busy();
             if !busy_places.is_empty() {
                 // The engine only records this input, so no effects are lost.
-                self.shards.of(name).input(Input::HeldElsewhere(name.clone(), busy_places), &mut Vec::new());
+                self.shards.engine_for(name).input(Input::HeldElsewhere(name.clone(), busy_places), &mut Vec::new());
             }
         }
         if performed.gone_while_held {

@@ -25,7 +25,7 @@ use distrilock_protocol::v1::{Encloses, JobKey};
 pub(crate) struct Fingerprint(u64);
 
 impl Fingerprint {
-    pub(crate) fn of(text: &str) -> Self {
+    pub(crate) fn from_text(text: &str) -> Self {
         let hash = Sha256::digest(text);
         Self(u64::from_be_bytes(std::array::from_fn(|index| hash[index])))
     }
@@ -67,7 +67,7 @@ impl Member {
         self.within.clear();
         self.command_of.clear();
         for key in keys {
-            let fingerprint = Fingerprint::of(key.secret());
+            let fingerprint = Fingerprint::from_text(key.secret());
             let is_first = self.within.insert(fingerprint);
             if !is_first {
                 self.command_of.insert(fingerprint);

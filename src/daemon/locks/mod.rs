@@ -327,6 +327,6 @@ impl Locks {
     /// Gives the engine an acquire, and drops the file operation that it asks for. Tests use this
     /// to simulate a disk that hangs.
     pub(crate) fn hang(&self, asked: distrilock_engine::Asked, want: distrilock_protocol::want::Want) {
-        self.shards.of(&asked.name.clone()).input(Input::Acquire { asked, want, wait: true }, &mut Vec::new());
+        self.shards.engine_for(&asked.name.clone()).input(Input::Acquire { asked, want, wait: true }, &mut Vec::new());
     }
 }

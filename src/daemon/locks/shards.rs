@@ -103,7 +103,7 @@ impl Shards {
         self.changes[shard.0].load(Ordering::Acquire)
     }
 
-    pub(super) fn of(&self, name: &LockName) -> MutexGuard<'_, Engine<OpenFile>> {
+    pub(super) fn engine_for(&self, name: &LockName) -> MutexGuard<'_, Engine<OpenFile>> {
         self.lock(self.index_of(name))
     }
 
@@ -134,25 +134,25 @@ impl Shards {
     }
 
     pub(crate) fn is_wanted(&self, name: &LockName) -> bool {
-        self.of(name).is_wanted(name)
+        self.engine_for(name).is_wanted(name)
     }
 
     /// Returns why the pool `name` could not grant `wanted` even if nobody held any of it. Returns
     /// `None` if it could, or if the engine has not been given the pools yet. A session refuses
     /// such a request at once instead of letting it wait, since the cause is most likely a typo.
     pub(crate) fn misfit(&self, name: &LockName, wanted: &Share) -> Option<String> {
-        let pools = self.of(name).pools()?;
+        let pools = self.engine_for(name).pools()?;
         let pool = pools.get(name).map(Arc::as_ref);
         Pool::misfit(pool, name, wanted)
     }
 
     pub(crate) fn pool(&self, name: &LockName) -> Option<Arc<Pool>> {
-        self.of(name).pools()?.get(name).cloned()
+        self.engine_for(name).pools()?.get(name).cloned()
     }
 
     /// The list has one entry or none, like the other ways to select sessions.
     pub(crate) fn holders_of_member(&self, name: &LockName, member: &str) -> Vec<SessionId> {
-        match self.of(name).holder_of_member(name, member) {
+        match self.engine_for(name).holder_of_member(name, member) {
             Some(session) => vec![session],
             None => Vec::new(),
         }
@@ -162,11 +162,11 @@ impl Shards {
     /// session took some. An unfinished acquire then has to take them again, since they may no
     /// longer fit.
     pub(crate) fn has_shrunk_under(&self, name: &LockName, session: SessionId) -> bool {
-        self.of(name).has_shrunk_under(name, session)
+        self.engine_for(name).has_shrunk_under(name, session)
     }
 
     pub(crate) fn share_of(&self, name: &LockName, session: SessionId) -> Option<Share> {
-        self.of(name).share(name, session).cloned()
+        self.engine_for(name).share(name, session).cloned()
     }
 
     /// Locks one shard after another. Drop each guard before taking the next, so that requests in
@@ -325,29 +325,29 @@ impl Shards {
     }
 
     pub(crate) fn holder(&self, name: &LockName, session: SessionId) -> Option<Holder> {
-        self.of(name).holder(name, session)
+        self.engine_for(name).holder(name, session)
     }
 
     pub(crate) fn holders(&self, name: &LockName) -> Vec<SessionId> {
-        self.of(name).holders(name)
+        self.engine_for(name).holders(name)
     }
 
     /// Returns whether a session of this daemon holds a name exclusively. Only then does this
     /// daemon promise to wake another one when the lock is free: any other lock may have further
     /// holders elsewhere.
     pub(crate) fn holds_exclusively(&self, name: &LockName) -> bool {
-        self.of(name).holds_exclusively(name)
+        self.engine_for(name).holds_exclusively(name)
     }
 
     /// Returns whether all requests for a name are willing to wait, and the first one has been next
     /// for a long time. A try of its file is then only a poll, which will be repeated.
     pub(super) fn is_backed_off(&self, name: &LockName) -> bool {
-        self.of(name).is_backed_off(name)
+        self.engine_for(name).is_backed_off(name)
     }
 
     #[cfg(test)]
     pub(crate) fn holds(&self, name: &LockName) -> bool {
-        self.of(name).holds(name)
+        self.engine_for(name).holds(name)
     }
 
     /// Returns the names that have a file operation in flight. A hand-over to the next process
@@ -365,19 +365,19 @@ impl Shards {
     /// result may still refuse a new request, which therefore waits briefly before it replaces
     /// older ones.
     pub(crate) fn is_in_flight(&self, name: &LockName) -> bool {
-        self.of(name).is_in_flight(name)
+        self.engine_for(name).is_in_flight(name)
     }
 
     /// Returns the engine's own copy of a name, if it has a record of it. Clones of a name share
     /// their memory, so keeping this copy in place of another one saves memory.
     pub(crate) fn own_name(&self, name: &LockName) -> Option<LockName> {
-        self.of(name).own_name(name).cloned()
+        self.engine_for(name).own_name(name).cloned()
     }
 
     /// This does not ask the file system, and so never waits for the disk.
     #[must_use]
     pub(crate) fn view(&self, name: &LockName) -> Option<View> {
-        self.of(name).view(name)
+        self.engine_for(name).view(name)
     }
 }
 
@@ -403,7 +403,7 @@ mod tests {
             let name = LockName::parse(format!("n{number}").as_bytes()).unwrap();
             let asked = Asked { name: name.clone(), session: SessionId(1), request: RequestId(number) };
             let input = Input::Acquire { asked, want: Mode::Exclusive.into(), wait: true };
-            shards.of(&name).input(input, &mut Vec::new());
+            shards.engine_for(&name).input(input, &mut Vec::new());
             all.insert(name);
         }
         let all: Vec<LockName> = all.into_iter().collect();

@@ -25,7 +25,7 @@ pub(super) enum Scope {
 }
 
 impl Scope {
-    pub(super) fn of(changes: &[Permitted]) -> Self {
+    pub(super) fn from_changes(changes: &[Permitted]) -> Self {
         if changes.first().is_some_and(|first| first.change == Change::clear()) {
             return Self::Clear;
         }

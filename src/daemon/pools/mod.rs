@@ -322,7 +322,7 @@ impl SettingsStore {
     /// Makes a client's change, and waits until the other daemons honour it.
     fn apply(&self, mut changes: Vec<Permitted>, author: &Author) -> Outcome {
         let owner = author.resolve(&mut changes)?;
-        let scope = Scope::of(&changes);
+        let scope = Scope::from_changes(&changes);
         // `pool apply` of 0.4 knows no `Policies`, so its file cannot mean to remove them, and they
         // are put back. It is recognized by the missing `IfRevision`, which later commands send.
         let names_revision = changes.iter().any(|it| matches!(it.change, Change::IfRevision { .. }));
@@ -332,7 +332,7 @@ impl SettingsStore {
         // Members that have left a pool earlier, and are free by now, need no pause in another.
         let findings = self.departure_check.run_on_some(&self.locks, &self.listing().moves.departures);
         let written = self.write(&author.by, &scope, &findings, |names, revision, now_ms| {
-            let policies = Policies::of(revision, names.values());
+            let policies = Policies::new(revision, names.values());
             let ended = edit::apply(names, revision, changes, author, owner.as_deref(), now_ms)?;
             if is_old_apply {
                 restored = policies.put_back(names);

@@ -53,11 +53,11 @@ pub(super) struct Moves {
 }
 
 impl Moves {
-    pub(super) fn of(names: &Names, departures: Vec<Departure>, revision: u64) -> Self {
+    pub(super) fn new(names: &Names, departures: Vec<Departure>, revision: u64) -> Self {
         let mut arrivals = BTreeMap::new();
         for settings in names.values() {
             for pause in &settings.pauses {
-                if let Some(arrival) = Arrival::of(&settings.name, pause) {
+                if let Some(arrival) = Arrival::from_pause(&settings.name, pause) {
                     arrivals.insert(arrival, pause.since_unix_ms);
                 }
             }
@@ -67,9 +67,9 @@ impl Moves {
         moves
     }
 
-    /// Like [`Self::of`], but also takes the pauses of moves out of the settings.
+    /// Like [`Self::new`], but also takes the pauses of moves out of the settings.
     pub(super) fn take_from(names: &mut Names, departures: Vec<Departure>, revision: u64) -> Self {
-        let moves = Self::of(names, departures, revision);
+        let moves = Self::new(names, departures, revision);
         for settings in names.values_mut() {
             settings.pauses.retain(|pause| moved_member::former_pool(pause).is_none());
         }
@@ -313,7 +313,7 @@ impl Moves {
 }
 
 impl Arrival {
-    fn of(pool: &str, pause: &Pause) -> Option<Self> {
+    fn from_pause(pool: &str, pause: &Pause) -> Option<Self> {
         let PauseKind::Moved { from } = PauseKind::parse(pause) else { return None };
         Some(Self { former_pool: from.to_owned(), member: pause.member.clone()?, pool: pool.to_owned() })
     }

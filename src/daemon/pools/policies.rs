@@ -17,7 +17,7 @@ pub(super) struct Policies {
 }
 
 impl Policies {
-    pub(super) fn of<'a>(revision: u64, all: impl Iterator<Item = &'a NameSettings>) -> Self {
+    pub(super) fn new<'a>(revision: u64, all: impl Iterator<Item = &'a NameSettings>) -> Self {
         let mut names = Vec::new();
         for settings in all {
             let mut kept = NameSettings::new(&settings.name);

@@ -175,7 +175,7 @@ impl Reader {
     /// Puts settings in force that have just been read.
     fn accept(&mut self, locks: &Arc<Locks>, revision: u64, mut names: Names, notes: Notes, lists: MemberLists) {
         let now_ms = unix_ms();
-        self.moves = Arc::new(Moves::of(&names, notes.departures, revision));
+        self.moves = Arc::new(Moves::new(&names, notes.departures, revision));
         self.ended = notes.ended;
         // The writer's clock may have been wrong, so this host's clock decides which pauses are
         // over. The pieces are cut in between, since they include pauses that have ended.

@@ -265,7 +265,7 @@ pub(super) fn change(
     if let Some(error) = writer.write(next_revision, &text).map_err(failed)? {
         tracing::warn!(MESSAGE_ID = ids::SETTINGS_DAMAGED, "only one copy of the settings was written: {error}");
     }
-    note_policies(&writer, &Policies::of(next_revision, new.names.values()), &noted);
+    note_policies(&writer, &Policies::new(next_revision, new.names.values()), &noted);
     drop(writer);
 
     policies::log_restored(&with_restored_policies);
@@ -296,7 +296,7 @@ fn note_policies(writer: &SettingsWriter<'_>, policies: &Policies, noted: &Polic
 /// daemon of 0.5, which copies no policies to it. This daemon's own settings (`known`) lack the
 /// changes that it has not read.
 pub(super) fn latest_policies(noted: &Policies, known: &SettingsTable) -> Policies {
-    let own = Policies::of(known.revision, known.iter());
+    let own = Policies::new(known.revision, known.iter());
     let is_newer = own.revision > noted.revision;
     // If this daemon knows no policies, it may have read the settings after they were dropped.
     if is_newer && !own.names.is_empty() { own } else { noted.clone() }

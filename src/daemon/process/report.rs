@@ -146,7 +146,7 @@ pub(super) fn status(shared: &Shared, descriptors: Descriptors) -> String {
         status += &format!(", longest turn {:.1} ms", longest.as_secs_f64() * 1000.0);
     }
     let lacks_descriptors = descriptors == Descriptors::Short;
-    for problem in Diagnosis::of(shared, &shared.health_check.latest(), lacks_descriptors).problems() {
+    for problem in Diagnosis::new(shared, &shared.health_check.latest(), lacks_descriptors).problems() {
         status += ", ";
         status += problem.summary();
     }

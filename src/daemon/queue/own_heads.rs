@@ -50,7 +50,7 @@ impl Progress {
     /// Compares a head with the `queue` of the other daemons' pages and ranks. The head wins
     /// against an equal rank, because `Exchange::remote_queue_on_own_clock` has lowered those that
     /// win ties.
-    fn of(head: &QueueHead, queue: &[(usize, Ranks)]) -> Self {
+    fn new(head: &QueueHead, queue: &[(usize, Ranks)]) -> Self {
         let Some(&(first_page, first)) = queue.first() else {
             return Self { position: Position::Alone, first_rank: None };
         };
@@ -128,7 +128,7 @@ impl OwnHeads {
     /// Works out where the head of a key stands in the `queue` of the other daemons' pages and
     /// ranks. Returns whether the queue has moved for it.
     pub(super) fn update_position(&mut self, key: u64, queue: &[(usize, Ranks)]) -> bool {
-        let now = self.heads.get(&key).map(|head| Progress::of(head, queue));
+        let now = self.heads.get(&key).map(|head| Progress::new(head, queue));
         let before = self.progress.remove(&key);
         if let Some(before) = before {
             let count = self.counts.remove(&before.position).unwrap_or_default();

@@ -155,7 +155,7 @@ impl<'a> SequenceFile<'a> {
     /// Opens or creates the record of a name, locks it against other writers, and reads it. The
     /// lock lasts until the result is dropped.
     pub(crate) fn lock(lock_dir: &'a LockDirectory, name: &LockName) -> Result<Self, RecordError> {
-        let named = NameFile::of(lock_dir, &SEQUENCES, name);
+        let named = NameFile::new(lock_dir, &SEQUENCES, name);
         let path = named.path();
         let file = match named.open_or_create(&[&SEQUENCES]) {
             Ok(file) => file,
@@ -214,7 +214,7 @@ impl<'a> SequenceFile<'a> {
 /// Reads the highest sequence number of a name. It takes no lock, so a record that looks damaged
 /// may just be being written, and is read a few times before that is reported.
 pub(crate) fn read_sequence(lock_dir: &LockDirectory, name: &LockName) -> Result<Option<Sequence>, RecordError> {
-    let named = NameFile::of(lock_dir, &SEQUENCES, name);
+    let named = NameFile::new(lock_dir, &SEQUENCES, name);
     let read = reread(READINGS_MAX, |_| {
         let bytes = named.read()?.unwrap_or_default();
         match parse(&bytes) {

@@ -145,7 +145,7 @@ impl Frozen {
 #[cfg(test)]
 impl Frozen {
     /// A connection whose client is gone.
-    pub(crate) fn of(session: Session, mailbox: Arc<Mailbox>, output: Vec<u8>) -> Self {
+    pub(crate) fn without_client(session: Session, mailbox: Arc<Mailbox>, output: Vec<u8>) -> Self {
         let (socket, _) = std::os::unix::net::UnixStream::pair().unwrap();
         Self { session, mailbox, socket: socket.into(), is_tls: false, input: Vec::new(), output }
     }
@@ -292,7 +292,7 @@ mod tests {
         let OpenedMailbox { id, mailbox } = shared.locks.mailboxes.open().unwrap();
         mailbox.set_identity(Identity { token: Some("ci".into()), ..Identity::default() }.into());
         let session = Session::new(id, Arc::clone(&shared), Arc::clone(&mailbox), Codec::stream());
-        let (handed, socket) = Frozen::of(session, mailbox, Vec::new()).hand_over(&mut Vec::new());
+        let (handed, socket) = Frozen::without_client(session, mailbox, Vec::new()).hand_over(&mut Vec::new());
         let socket = UnixStream::from(socket);
         socket.set_nonblocking(true).unwrap();
 

@@ -40,14 +40,14 @@ impl Session {
             return self.refuse(id, ErrorWord::BadRequest, message, out);
         }
         let mut member = self.member().unwrap_or_default();
-        member.identity = Fingerprint::of(&self.shared.access.name_on_all_hosts(&self.mailbox.identity()));
+        member.identity = Fingerprint::from_text(&self.shared.access.name_on_all_hosts(&self.mailbox.identity()));
         if let Some(keys) = within {
             member.set_within(&keys);
         }
         let mut reply = JobReply::default();
         if let Some(encloses) = encloses {
             let key = JobKey::new(rand::random());
-            member.key = Some((Fingerprint::of(key.secret()), encloses));
+            member.key = Some((Fingerprint::from_text(key.secret()), encloses));
             reply = JobReply { key: Some(key), local: self.shared.settings.no_board };
         }
         self.set_member(Some(member));

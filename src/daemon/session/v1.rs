@@ -97,7 +97,7 @@ impl Session {
             Op::Cancel(request) => self.cancel(id.as_ref(), &request, out),
             Op::List { after, all, runs } => self.list(id, ListQuery { after, all, runs, of: RunsOf::All }, out),
             Op::ListRunsOf { after, patterns } => self.list(id, ListQuery::with_runs_of(after, patterns), out),
-            Op::ListOne(lock) => self.answer_from_boards(Query::List { id, page: PartialListing::of(lock) }, out),
+            Op::ListOne(lock) => self.answer_from_boards(Query::List { id, page: PartialListing::for_name(lock) }, out),
             Op::History(query) => self.history(id, *query, out),
             Op::Watch { all } => self.watch(id.as_ref(), Scope::of_flag(all), out),
             Op::Kick(kick) => self.reply(id.as_ref(), admin::kick(self.caller(), &self.shared, *kick), out),

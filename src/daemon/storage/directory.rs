@@ -248,7 +248,7 @@ fn checked_timing(settings: &Settings, path: &Path, mount: &Mount) -> Result<Opt
         (Some(lease), None) | (None, Some(lease)) => lease,
         (None, None) => return Err(DirectoryError::NoLease { path: path.to_owned() }),
     };
-    let timing = Timing::of(lease, settings.storage_silence, settings.stop_time, settings.dead_after);
+    let timing = Timing::new(lease, settings.storage_silence, settings.stop_time, settings.dead_after);
     timing.check().map_err(|error| DirectoryError::Timing { path: path.to_owned(), error })?;
     Ok(Some(timing))
 }
@@ -265,7 +265,7 @@ fn watch_restarts(path: &Path, nfs: &Nfs4, timing: Timing) -> Result<Arc<Restart
         Some(seconds) => timing.lease.max(Duration::from_secs(seconds)),
         None => timing.lease,
     };
-    let restarts = Restarts::of(path, nfs, longest_lease).map_err(|error| untrusted(path, error.into()))?;
+    let restarts = Restarts::new(path, nfs, longest_lease).map_err(|error| untrusted(path, error.into()))?;
     Ok(Arc::new(restarts))
 }
 

@@ -111,7 +111,7 @@ impl KeptFile {
         }
         let count_before = locks.len();
         locks.retain(|lock| match &lock.name {
-            Some(name) => !kicked.contains(&Key::of(name)),
+            Some(name) => !kicked.contains(&Key::from_name(name)),
             None => true,
         });
         if locks.len() < count_before {

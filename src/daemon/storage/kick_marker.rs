@@ -12,7 +12,7 @@ use super::roster::table::Key;
 use distrilock_protocol::name::LockName;
 
 pub(super) fn file_name(owner: &str, name: &LockName) -> String {
-    file_name_of_key(owner, Key::of(name))
+    file_name_of_key(owner, Key::from_name(name))
 }
 
 fn file_name_of_key(owner: &str, Key(key): Key) -> String {

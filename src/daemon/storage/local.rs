@@ -35,7 +35,7 @@ pub(super) struct LocalExecutor<'a> {
 
 impl<'a> LocalExecutor<'a> {
     pub(super) fn new(lock_dir: &'a LockDirectory, name: &'a LockName, file: Option<OpenFile>) -> Self {
-        let deletion_watch = DeletionWatch::of(file.as_ref());
+        let deletion_watch = DeletionWatch::new(file.as_ref());
         Self { lock_dir, name, file, deletion_watch }
     }
 

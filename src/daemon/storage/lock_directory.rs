@@ -56,7 +56,7 @@ impl LockDirectory {
 
         let source = "server:/locks".to_owned();
         let nfs = Nfs4 { minor: 2, source, mount_point: directory.clone(), options: Vec::new(), lease_seconds: None };
-        let timing = Timing::of(Duration::from_secs(90), None, None, Duration::from_secs(30));
+        let timing = Timing::new(Duration::from_secs(90), None, None, Duration::from_secs(30));
         let network = Network::new(&Mount::Nfs4(nfs), 0o700, Some(timing), None);
         Self::on(DaemonDir::new(directory, &Mount::Local), Some(network))
     }

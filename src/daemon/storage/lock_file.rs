@@ -134,7 +134,7 @@ pub(super) struct DeletionWatch {
 }
 
 impl DeletionWatch {
-    pub(super) fn of(file: Option<&OpenFile>) -> Self {
+    pub(super) fn new(file: Option<&OpenFile>) -> Self {
         let is_still_held = match file {
             Some(file) => file.is_locked() && !file.lost,
             None => false,

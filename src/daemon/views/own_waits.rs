@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::waits::{Hold, Party, Wait, Waits};
+use super::waits::{Party, PartyHold, Wait, Waits};
 use crate::base::clock::now_ms;
 use crate::daemon::locks::{Locks, Shards};
 use crate::limits::{BOARD_AFTER_MS, DEADLOCK_BEAT_MS};
@@ -38,7 +38,7 @@ impl Waits {
 
 #[derive(Default)]
 struct Claims {
-    holds: Vec<Hold>,
+    holds: Vec<PartyHold>,
     waits: Vec<Wait>,
 }
 
@@ -83,8 +83,13 @@ fn read_waits(locks: &Locks, page: Option<usize>) -> BTreeMap<SessionId, Claims>
 fn add_holds(locks: &Locks, claims: &mut BTreeMap<SessionId, Claims>) {
     let waiting: BTreeSet<SessionId> = claims.keys().copied().chain(locks.jobs.enclosing_any()).collect();
     for (lock, holder) in locks.shards.holds_of(&waiting) {
-        let hold =
-            Hold { lock, mode: holder.mode, slots: holder.slots, places: holder.places(), since_ms: holder.since.0 };
+        let hold = PartyHold {
+            lock,
+            mode: holder.mode,
+            slots: holder.slots,
+            places: holder.places(),
+            since_ms: holder.since.0,
+        };
         claims.entry(holder.session).or_default().holds.push(hold);
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! For example, these two boards together show a deadlock:
 //!
-//! | daemon | [`Party`] | its [`Hold`] | its [`Wait`] |
+//! | daemon | [`Party`] | its [`PartyHold`] | its [`Wait`] |
 //! |---|---|---|---|
 //! | on host 1 | the session of a backup | `db` | `tape` |
 //! | on host 2 | the session of a restore | `tape` | `db` |
@@ -47,7 +47,7 @@ pub(crate) struct Party {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) job: Option<Member>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) holds: Vec<Hold>,
+    pub(crate) holds: Vec<PartyHold>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) waits: Vec<Wait>,
     /// Whether one of its waits ends by itself.
@@ -56,7 +56,7 @@ pub(crate) struct Party {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Hold {
+pub(crate) struct PartyHold {
     pub(crate) lock: LockName,
     pub(crate) mode: Mode,
     /// How many slots it has.
@@ -101,7 +101,7 @@ pub(crate) struct RemoteWaits {
     pub(crate) waits: Waits,
 }
 
-impl Hold {
+impl PartyHold {
     pub(crate) fn holder(&self, session: SessionId) -> Holder {
         let members = Some(HeldMembers::Places(self.places.clone()));
         Holder { session, mode: self.mode, slots: self.slots, members, since: Moment(self.since_ms) }

@@ -53,7 +53,7 @@ pub(super) struct Queue(Arc<Channel>);
 
 impl<S: Subscriber> Layer<S> for Queue {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
-        self.0.push(Copied::of(event));
+        self.0.push(Copied::from_event(event));
     }
 }
 
@@ -200,7 +200,7 @@ struct Copied {
 }
 
 impl Copied {
-    fn of(event: &Event<'_>) -> Self {
+    fn from_event(event: &Event<'_>) -> Self {
         let mut copied = Self { metadata: event.metadata(), values: Vec::new(), bytes: EVENT_BYTES };
         event.record(&mut copied);
         copied
@@ -260,7 +260,7 @@ mod tests {
     impl Layer<Registry> for Journal {
         fn on_event(&self, event: &Event<'_>, _context: Context<'_, Registry>) {
             drop(locked(&self.stopped));
-            let values = Copied::of(event).values;
+            let values = Copied::from_event(event).values;
             let texts = values.iter().map(|(field, text)| format!("{}={text}", field.name()));
             locked(&self.messages).push(texts.collect::<Vec<_>>().join(" "));
         }

@@ -90,7 +90,7 @@ impl Authorities {
 
     /// Whom a daemon would admit if `crl.pem` had these lists, or why it would refuse the files.
     pub(super) fn admission_with(&self, lists: &[List]) -> Result<Admission, String> {
-        Admission::of(&self.certificates, [self.lists_among_authorities.as_slice(), lists].concat(), tls::provider())
+        Admission::load(&self.certificates, [self.lists_among_authorities.as_slice(), lists].concat(), tls::provider())
     }
 }
 

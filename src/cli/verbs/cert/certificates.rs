@@ -114,7 +114,7 @@ pub(super) fn renew_authority(directory: &Path) -> Result<Validity, CertError> {
     let old_block = pem_of("CERTIFICATE", &old);
     let (before, after) = text.split_once(old_block.trim_end()).ok_or_else(not_ours)?;
     update_public(&path, format!("{before}{}{after}", signed.pem().trim_end()))?;
-    Validity::of(signed.der()).ok_or_else(not_ours)
+    Validity::from_certificate(signed.der()).ok_or_else(not_ours)
 }
 
 /// Makes the daemon's key, and its certificate for these host names. Warns of names that only the
@@ -146,7 +146,7 @@ fn hosts_in(certificate: &Path) -> Vec<String> {
 /// Gives the daemon a new certificate for the key and the names of its `old` one. Returns until
 /// when it is valid, or `None` if the old one is not as [`sign_host`] makes them.
 pub(super) fn renew_host(directory: &Path, old: &CertificateDer<'_>) -> Result<Option<Validity>, CertError> {
-    let Some(key) = PublicKey::of(old) else { return Ok(None) };
+    let Some(key) = PublicKey::from_certificate(old) else { return Ok(None) };
     let names = tls::hosts_of(old);
     if names.is_empty() {
         return Ok(None);
@@ -265,12 +265,13 @@ pub(super) fn sign(
              {directory}"
         ));
     }
-    Ok((signed.pem(), Validity::of(signed.der()).ok_or_else(not_ours)?))
+    Ok((signed.pem(), Validity::from_certificate(signed.der()).ok_or_else(not_ours)?))
 }
 
 /// Returns until when the authority with this certificate is valid, or fails if it has expired.
 pub(super) fn check_authority(directory: &Path, certificate: &CertificateDer<'_>) -> Result<Validity, CertError> {
-    let validity = Validity::of(certificate).ok_or_else(|| CertError::Authority(directory.join("ca.pem")))?;
+    let validity =
+        Validity::from_certificate(certificate).ok_or_else(|| CertError::Authority(directory.join("ca.pem")))?;
     match validity.left() {
         Some(_) => Ok(validity),
         None => Err(CertError::AuthorityExpired { directory: typed(directory), end: validity.to_string() }),

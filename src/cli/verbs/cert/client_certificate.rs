@@ -53,7 +53,7 @@ pub(super) fn renew_client(
     old: &CertificateDer<'_>,
 ) -> Result<Option<Validity>, CertError> {
     let Ok((certificate, _)) = files_of_client(directory, name) else { return Ok(None) };
-    let Some(key) = PublicKey::of(old) else { return Ok(None) };
+    let Some(key) = PublicKey::from_certificate(old) else { return Ok(None) };
     // The new certificate is issued to `name`, the name of its file. If the old one was issued to
     // another name, the client would get another identity in the access rules.
     if !tls::name_of(old).is_some_and(|owner| owner.text.eq_ignore_ascii_case(name)) {

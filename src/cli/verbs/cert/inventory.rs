@@ -61,7 +61,7 @@ impl Inventory {
 
     /// Returns `None` if the certificate is damaged.
     fn judge(&self, name: &str, certificate: CertificateDer<'static>) -> Option<Issued> {
-        let own = Validity::of(&certificate)?;
+        let own = Validity::from_certificate(&certificate)?;
         let chain = std::slice::from_ref(&certificate);
         let validity = own.within(tls::validity_of_authority(chain, &self.authorities.certificates));
         let standing = self.authorities.standing_of(&certificate);

@@ -29,7 +29,7 @@ pub(super) fn table(directory: &Path) -> Result<String, CertError> {
     }
     let row = |who: &str, state: &str, until: &str, may: &str| [who, state, until, may].map(escaped);
     let mut rows = vec![row("WHO", "STATE", "UNTIL", "MAY")];
-    for validity in inventory.authorities.certificates.iter().filter_map(Validity::of) {
+    for validity in inventory.authorities.certificates.iter().filter_map(Validity::from_certificate) {
         rows.push(row("authority", state_by_date(validity), &validity.to_string(), "-"));
     }
     if let Some(Issued { validity, .. }) = inventory.daemon {

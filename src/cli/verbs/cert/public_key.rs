@@ -14,7 +14,7 @@ pub(super) struct PublicKey<'a> {
 
 impl<'a> PublicKey<'a> {
     /// Returns `None` unless the curve is P-256 or P-384, which covers the keys that `cert` makes.
-    pub(super) fn of(certificate: &'a CertificateDer<'_>) -> Option<Self> {
+    pub(super) fn from_certificate(certificate: &'a CertificateDer<'_>) -> Option<Self> {
         let info = tls::public_key_of(certificate)?;
         // The encoded key ends with the uncompressed point, whose length depends on the curve (SEC
         // 1, 2.3.3). The right curve is the one for which encoding that point gives the same bytes

@@ -226,7 +226,7 @@ fn certificates_left(directory: &Path, owners: &BTreeSet<String>) -> Result<Stri
         for client in &clients {
             let file = file_of(directory, client);
             let Ok(certificate) = read_certificate(&file) else { continue };
-            let has_expired = Validity::of(&certificate).is_some_and(|validity| validity.has_expired());
+            let has_expired = Validity::from_certificate(&certificate).is_some_and(|validity| validity.has_expired());
             if !has_expired && authorities.standing_of(&certificate) != Standing::Revoked {
                 let owner = escaped(owner);
                 let file = shown(&file);

@@ -53,7 +53,8 @@ pub(super) fn revoke(directory: &Path, clients: &[String]) -> Result<Option<Path
     let after = authorities.admission_with(&lists).map_err(unusable)?;
     let mut still_admitted = None;
     for target in &targets {
-        let has_expired = Validity::of(&target.certificate).is_some_and(|validity| validity.has_expired());
+        let has_expired =
+            Validity::from_certificate(&target.certificate).is_some_and(|validity| validity.has_expired());
         match after.verify(slice::from_ref(&target.certificate)) {
             Err(Error::InvalidCertificate(CertificateError::Revoked)) => {}
             Ok(()) if target.is_ours => return Err(unusable("they would still admit the client".to_owned())),

@@ -226,7 +226,7 @@ impl RulesFile {
     }
 
     fn add_hash(&mut self, who: &str, list: &Spanned<Vec<String>>, token: &str) {
-        self.text.insert_str(list.span().start + "[".len(), &format!("\"{}\", ", TokenHash::of(token)));
+        self.text.insert_str(list.span().start + "[".len(), &format!("\"{}\", ", TokenHash::from_token(token)));
         self.changes += &format!("Added a new first hash for {who} to {}.", shown(&self.path));
         if !list.get_ref().is_empty() {
             self.changes += " Its earlier tokens work until you delete the other hashes.";
@@ -357,5 +357,5 @@ pub(super) fn token_line(name: &str, token: &str) -> String {
     // In a bare key of TOML, a dot begins a table.
     let is_bare = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
     let key = if is_bare { name.to_owned() } else { format!("\"{name}\"") };
-    format!("{key} = [\"{}\"]", TokenHash::of(token))
+    format!("{key} = [\"{}\"]", TokenHash::from_token(token))
 }

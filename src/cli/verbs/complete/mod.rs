@@ -38,7 +38,7 @@ pub(super) fn main(options: &CompleteOptions) -> Result<u8, CommandError> {
     let candidates = match context {
         CursorContext::Verb(command) => verbs(command, current),
         CursorContext::Option(command) => long_options(command, current),
-        CursorContext::Value { arg, start } => match values::of(arg, &current[start..], &servers) {
+        CursorContext::Value { arg, start } => match values::for_argument(arg, &current[start..], &servers) {
             Values::Files => vec![Candidate::without_help(":files".to_owned())],
             Values::Directories => vec![Candidate::without_help(":folders".to_owned())],
             Values::Candidates(mut candidates) => {

@@ -41,7 +41,7 @@ pub(super) enum Values {
     Candidates(Vec<Candidate>),
 }
 
-pub(super) fn of(arg: &Arg, prefix: &str, servers: &[String]) -> Values {
+pub(super) fn for_argument(arg: &Arg, prefix: &str, servers: &[String]) -> Values {
     let plain = |words: Vec<String>| {
         Values::Candidates(
             words.into_iter().filter(|word| word.starts_with(prefix)).map(Candidate::without_help).collect(),

@@ -34,7 +34,7 @@ const WRITE_BYTES: usize = 64 * 1024;
 type Cells = [String; HEADINGS.len()];
 
 #[derive(PartialEq, Eq, Hash)]
-struct Hold {
+struct HoldKey {
     lock: String,
     session: String,
     /// The host of its daemon.
@@ -103,7 +103,7 @@ fn table(
 fn each_line(
     rows: &VecDeque<SpooledRow>,
     changes: &[ChangeRow],
-    repeated: &HashSet<Hold>,
+    repeated: &HashSet<HoldKey>,
     zone: &TimeZone,
     visit: &mut dyn FnMut(Cells) -> Result<(), CommandError>,
 ) -> Result<(), CommandError> {
@@ -126,12 +126,12 @@ fn each_line(
     Ok(())
 }
 
-fn under_present_name(row: &Row) -> Option<Hold> {
-    Some(Hold { lock: usual_present(&row.lock)?, session: row.session.clone(), host: row.host.clone() })
+fn under_present_name(row: &Row) -> Option<HoldKey> {
+    Some(HoldKey { lock: usual_present(&row.lock)?, session: row.session.clone(), host: row.host.clone() })
 }
 
 /// Returns the holds that have a row under both of their names. Each is given by its present name.
-fn repeated_holds(rows: &VecDeque<SpooledRow>) -> Result<HashSet<Hold>, CommandError> {
+fn repeated_holds(rows: &VecDeque<SpooledRow>) -> Result<HashSet<HoldKey>, CommandError> {
     // For each row with a former name, note which row would duplicate it.
     let mut sought = HashSet::new();
     for spooled in rows.iter().filter(|spooled| spooled.has_former_name) {
@@ -145,7 +145,7 @@ fn repeated_holds(rows: &VecDeque<SpooledRow>) -> Result<HashSet<Hold>, CommandE
         }
         let row = spooled.load()?;
         if row.is_hold
-            && let Some(hold) = sought.take(&Hold { lock: row.lock, session: row.session, host: row.host })
+            && let Some(hold) = sought.take(&HoldKey { lock: row.lock, session: row.session, host: row.host })
         {
             repeated.insert(hold);
         }

@@ -27,7 +27,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// `systemctl daemon-reexec`.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// The service manager does not say that the bound services have ended. `Hold::run` then releases
+/// The service manager does not say that the bound services have ended. `UnitHolder::run` then releases
 /// the lock all the same, and the next holder waits only for the stop time.
 #[derive(Debug, thiserror::Error)]
 #[error(

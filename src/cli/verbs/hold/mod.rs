@@ -70,19 +70,19 @@ pub(super) fn main(options: &HoldOptions, servers: &ServerOptions) -> Result<u8,
     if has_leftover {
         stored_connection::remove(&notifier);
     }
-    let hold = Hold { options, servers, notifier, names: options.acquire.names.shown() };
+    let hold = UnitHolder { options, servers, notifier, names: options.acquire.names.shown() };
     block_on(hold.run())
 }
 
 /// The process of one unit, from its wait to its release.
-struct Hold<'a> {
+struct UnitHolder<'a> {
     options: &'a HoldOptions,
     servers: &'a ServerOptions,
     notifier: Arc<Notifier>,
     names: String,
 }
 
-impl Hold<'_> {
+impl UnitHolder<'_> {
     async fn run(&self) -> Result<u8, CommandError> {
         let mut stop = signal(SignalKind::terminate()).map_err(CommandError::system("wait for signals"))?;
         let lock = tokio::select! {

@@ -133,7 +133,7 @@ async fn kick_member(
         }
     }
     let peeked = peek_everywhere(client, pool).await.map_err(CommandError::request(client))?;
-    Err(member_not_kicked(client, &LockDetails::of(client, peeked).await, pool, member, options).await.into())
+    Err(member_not_kicked(client, &LockDetails::fetch(client, peeked).await, pool, member, options).await.into())
 }
 
 async fn member_not_kicked(
@@ -418,7 +418,7 @@ async fn nobody_to_kick(client: &Client, name: &LockName, lock: LockView, option
         None if lock.is_locked() => return KickError::Unknown(name.clone()),
         None => {}
     }
-    let LockDetails { lock, .. } = LockDetails::of(client, lock).await;
+    let LockDetails { lock, .. } = LockDetails::fetch(client, lock).await;
     let mut parts = vec![format!("nobody holds the lock {}", shown(name.as_str()))];
     parts.extend(restrictions::each(&lock).iter().map(|restriction| format!("it {restriction}")));
     for membership in Membership::all(client, &lock.lock, &lock.settings.member_of).await.unwrap_or_default() {

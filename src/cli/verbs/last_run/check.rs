@@ -131,14 +131,14 @@ async fn examine(client: &Client, options: &LastRunOptions) -> Result<Vec<Findin
 
 /// A later run has ended these states, perhaps before any check could see them.
 fn about_incidents(job: &SurveyedJob) -> Vec<Finding> {
-    let recent = incidents::of(&job.lock).into_iter().filter(|incident| incident.age_ms < INCIDENT_REPORTED_MS);
+    let recent = incidents::from_view(&job.lock).into_iter().filter(|incident| incident.age_ms < INCIDENT_REPORTED_MS);
     let name = shown(&job.lock.lock);
     recent.map(|incident| Finding::new(Severity::Notice, &format!("{name}: {}", incident.sentence))).collect()
 }
 
 fn about_job(job: &SurveyedJob) -> Finding {
     let severity = if job.state == JobHealth::Unknown { Severity::Unknown } else { Severity::Critical };
-    let last_run = match Job::of(&job.lock, job.is_held()) {
+    let last_run = match Job::from_view(&job.lock, job.is_held()) {
         Some(described) => described.sentence(),
         None => "no run is known".to_owned(),
     };

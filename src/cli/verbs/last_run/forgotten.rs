@@ -17,7 +17,7 @@ pub(super) enum Keys {
 }
 
 impl Keys {
-    pub(super) fn of(listed: &LockView) -> Self {
+    pub(super) fn from_view(listed: &LockView) -> Self {
         let has_key = listed.schedule.as_ref().is_some_and(|schedule| schedule.key.is_some());
         let has_period = listed.attempt.as_ref().is_some_and(|attempt| attempt.period_ms.is_some());
         if has_key && has_period { Self::Periods } else { Self::Other }

@@ -57,7 +57,7 @@ fn table(jobs: &[SurveyedJob]) -> String {
     let mut rows = vec![["JOB", "STATE", "HOST", "LAST RUN", "NOTE"].map(str::to_owned)];
     for job in jobs {
         // The row's `state` fills the column LAST RUN. The column STATE comes from `job.state`.
-        let Row { state: last_run, host, mut note } = match Job::of(&job.lock, job.is_held()) {
+        let Row { state: last_run, host, mut note } = match Job::from_view(&job.lock, job.is_held()) {
             Some(described) => described.row(),
             None => Row { state: String::new(), host: String::new(), note: String::new() },
         };

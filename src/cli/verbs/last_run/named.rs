@@ -61,12 +61,12 @@ impl Outcome {
 async fn describe(client: &Client, names: &Names, name: &LockName) -> Result<Outcome, CommandError> {
     // A peek also fails if this client may not look at the name at all.
     let peeked = holders::peek(client, names, name).await.map_err(CommandError::request(client))?;
-    let LockDetails { lock, .. } = LockDetails::of(client, peeked).await;
+    let LockDetails { lock, .. } = LockDetails::fetch(client, peeked).await;
     let listed = retry_while_storage_is_slow(async || client.look_at_job(name.as_str()).await).await;
     let listed = listed.map_err(CommandError::record(client))?.map(LockView::from).unwrap_or_default();
     // The peek gives the holders and settings, and the list gives the recorded runs.
     let lock = LockView { run: listed.run, attempt: listed.attempt, schedule: listed.schedule, ..lock };
-    let text = Job::of(&lock, lock.is_worked_under()).map(|job| escaped(&job.sentence()));
+    let text = Job::from_view(&lock, lock.is_worked_under()).map(|job| escaped(&job.sentence()));
     if text.is_none() {
         point_to_pools(client, name).await;
         point_to_option(name.as_str());
@@ -78,7 +78,7 @@ async fn describe(client: &Client, names: &Names, name: &LockName) -> Result<Out
     if let Some(why) = unreadable(&lock) {
         remarks += &format!("; {}", escaped(why));
     }
-    for incident in incidents::of(&lock) {
+    for incident in incidents::from_view(&lock) {
         remarks += &format!("; {}", escaped(&incident.sentence));
     }
     Ok(Outcome { text, is_busy: lock.is_locked(), remarks })
@@ -124,7 +124,7 @@ async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<Outco
             "there is no run to forget".clone_into(&mut text);
         }
     }
-    if let Some(rest) = forgotten::describe(client, names, name, Keys::of(&listed)).await {
+    if let Some(rest) = forgotten::describe(client, names, name, Keys::from_view(&listed)).await {
         text += &format!("; also forgotten: {rest}");
     }
     // `Duration::MAX` makes the daemon forget the earlier runs.

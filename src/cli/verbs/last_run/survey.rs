@@ -110,7 +110,7 @@ impl SurveyedJob {
     fn judge(mut lock: LockView, lock_use: LockUse) -> Self {
         let mut state = JobHealth::Unknown;
         if has_run(&lock) {
-            state = JobStatus::of(lock.run, lock.attempt.as_ref(), lock.schedule.as_deref(), || lock_use).state;
+            state = JobStatus::judge(lock.run, lock.attempt.as_ref(), lock.schedule.as_deref(), || lock_use).state;
         }
         // The job runs, but the list has no holder: its daemon may not show it yet. Mark the lock
         // as held by somebody unknown, so that the output agrees with the state.

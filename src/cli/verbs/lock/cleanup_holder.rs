@@ -144,7 +144,7 @@ async fn keep(args: &HolderArgs) -> Result<u8, CommandError> {
         Some(Err(error)) => return Err(error),
         None => None,
     };
-    let mut hold_end = HoldEnd::of(process.clone(), OutputWatch::from_flag(args.until_closed))
+    let mut hold_end = HoldEnd::new(process.clone(), OutputWatch::from_flag(args.until_closed))
         .map_err(CommandError::system("start a thread that waits"))?;
     let connection = io::stdin().as_fd().try_clone_to_owned().and_then(watched);
     let connection = connection.map_err(CommandError::system("watch the connection"))?;

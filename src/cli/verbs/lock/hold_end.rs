@@ -84,7 +84,7 @@ pub(super) struct HoldEnd(Option<oneshot::Receiver<()>>);
 impl HoldEnd {
     /// Watches for the end of a process, or of all readers of our output, whichever comes first. A
     /// thread does this, since tokio cannot watch every kind of descriptor.
-    pub(super) fn of(process: Option<Arc<GivenProcess>>, output_watch: OutputWatch) -> io::Result<Self> {
+    pub(super) fn new(process: Option<Arc<GivenProcess>>, output_watch: OutputWatch) -> io::Result<Self> {
         let output = match output_watch {
             OutputWatch::UntilClosed => Some(io::stdout().as_fd().try_clone_to_owned()?),
             OutputWatch::Ignored => None,

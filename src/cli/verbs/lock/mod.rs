@@ -124,7 +124,7 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
         Some(pid) => Some(Arc::new(GivenProcess::open(pid)?)),
         None => None,
     };
-    let mut hold_end = HoldEnd::of(process.clone(), OutputWatch::from_flag(options.until_closed))
+    let mut hold_end = HoldEnd::new(process.clone(), OutputWatch::from_flag(options.until_closed))
         .map_err(CommandError::system("start a thread that waits"))?;
 
     let plan = LockPlan::new(&options.acquire, servers, Client::builder(), None);

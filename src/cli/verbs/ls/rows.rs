@@ -60,7 +60,7 @@ fn folded_table(rows: &[Row], columns_max: usize) -> String {
 
 fn add_lock(lock: &LockView, rows: &mut Vec<Row>) {
     let name = escaped(&shown(&lock.lock));
-    let used = SlotUse::of(lock);
+    let used = SlotUse::from_view(lock);
     add_settings(lock, &name, rows);
     rows.extend(lock.holders.iter().map(|holder| row(&name, state(holder, used, lock), holder)));
     rows.extend(row_for_unlisted(&name, "held", lock.holders_total, lock.holders.len()));
@@ -82,7 +82,7 @@ fn add_lock(lock: &LockView, rows: &mut Vec<Row>) {
     // A run that has just begun at another daemon has no visible holder yet. It counts as running.
     let is_new = lock.attempt.as_ref().is_some_and(|attempt| u128::from(attempt.age_ms) < SHOWN_WITHIN.as_millis());
     let is_held = is_new || lock.contender || lock.is_worked_under();
-    if let Some(job) = Job::of(lock, is_held) {
+    if let Some(job) = Job::from_view(lock, is_held) {
         let jobs::Row { state, host, note } = job.row();
         rows.push(with_note(row_without_session(&name, state, escaped(&host)), note));
     }

@@ -62,7 +62,7 @@ async fn answer_all(listener: UnixListener, answer: Vec<u8>, guard: ProcessHandl
 fn is_of_job(stream: &UnixStream, guard: ProcessHandle, waits_for: WaitsFor) -> bool {
     let Ok(peer) = stream.peer_cred() else { return false };
     let Some(pid) = peer.pid().map(Pid::from_raw) else { return false };
-    let Some(asker) = ProcessHandle::of(pid) else {
+    let Some(asker) = ProcessHandle::from_pid(pid) else {
         // /proc may hide other users' processes, so descent cannot be checked. Root and our own
         // user could read the key from /proc anyway.
         let uid = Uid::from_raw(peer.uid());

@@ -337,7 +337,7 @@ impl Launcher {
 
     fn pass_on_received(&mut self, received: ReceivedSignal) {
         self.asked_to_end |= asks_to_end(received);
-        self.pass_on(received.signal, EchoTime::of(received));
+        self.pass_on(received.signal, EchoTime::from_signal(received));
     }
 
     /// Pauses between two rounds of `elect`. Returns early with a signal that ends `elect`. No

@@ -102,7 +102,7 @@ impl LauncherLink {
                 received = receive(&self.signals) => {
                     let received = received?;
                     let source = if is_request_of_outer_guard(received) { Source::OuterGuard } else { Source::Elsewhere };
-                    return Ok(ArrivedSignal { signal: received.signal, source, echo_time: EchoTime::of(received) });
+                    return Ok(ArrivedSignal { signal: received.signal, source, echo_time: EchoTime::from_signal(received) });
                 }
                 ready = self.passed_on.readable(), if !self.passed_on_ended.get() => {
                     let mut byte = [0];

@@ -58,7 +58,7 @@ pub(super) enum EchoTime {
 }
 
 impl EchoTime {
-    pub(super) fn of(received: ReceivedSignal) -> Self {
+    pub(super) fn from_signal(received: ReceivedSignal) -> Self {
         if received.by_kernel || !harms_if_repeated(received.signal) {
             return Self::None;
         }
@@ -199,7 +199,7 @@ mod tests {
     /// may a sender that cannot be seen; any other does not.
     #[test]
     fn the_echo_time_depends_on_the_sender() {
-        let time = |signal, sender, by_kernel| EchoTime::of(ReceivedSignal { signal, sender, by_kernel });
+        let time = |signal, sender, by_kernel| EchoTime::from_signal(ReceivedSignal { signal, sender, by_kernel });
         assert_eq!(time(Signal::SIGINT, Pid::from_raw(0), true), EchoTime::None);
         assert_eq!(time(Signal::SIGWINCH, getppid(), false), EchoTime::None);
         assert_eq!(time(Signal::SIGTERM, getppid(), false), EchoTime::Long);

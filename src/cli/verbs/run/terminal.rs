@@ -51,7 +51,7 @@ impl Terminal {
 /// Whether a process that this signal has stopped did so because its group lacks the terminal.
 pub(super) fn is_wanted_by(process: Pid, stopped_by: Signal) -> bool {
     if stopped_by == Signal::SIGSTOP {
-        return ProcessHandle::of(process).is_some_and(|process| Status::read(process).awaits_terminal());
+        return ProcessHandle::from_pid(process).is_some_and(|process| Status::read(process).awaits_terminal());
     }
     FOR_LACK_OF_TERMINAL.contains(&stopped_by)
 }
@@ -59,7 +59,7 @@ pub(super) fn is_wanted_by(process: Pid, stopped_by: Signal) -> bool {
 /// Waits until all of a group that lacks the terminal has stopped. A wrapper that is about to stop
 /// itself would miss an earlier SIGCONT, and stay stopped for ever.
 pub(super) fn wait_until_stopped(leader: Pid) {
-    let Some(leader) = ProcessHandle::of(leader) else { return };
+    let Some(leader) = ProcessHandle::from_pid(leader) else { return };
     let mut members = ProcessHandle::all();
     members.retain(|process| process.shares_group_with(leader));
     let deadline = Instant::now() + STOP_TIME_MAX;
@@ -78,7 +78,7 @@ pub(super) fn wait_until_stopped(leader: Pid) {
 /// Whether a process does job control, as an interactive shell does. It has to ignore the signals
 /// that would stop it for that.
 pub(super) fn controls_jobs(process: Pid) -> bool {
-    let Some(status) = ProcessHandle::of(process).map(Status::read) else { return false };
+    let Some(status) = ProcessHandle::from_pid(process).map(Status::read) else { return false };
     status.has("SigIgn:", Signal::SIGTSTP) && status.has("SigIgn:", Signal::SIGTTOU)
 }
 

@@ -152,7 +152,7 @@ impl Marks {
 
     /// Returns the mark of a claim that has not ended, and leaves it in place. It needs no test for
     /// a stale mark: the flags matter only at an end, and `arrives` has cleared a stale arrival.
-    pub(crate) fn of(&self, name: &LockName, claim: &Claim) -> Mark {
+    pub(crate) fn get(&self, name: &LockName, claim: &Claim) -> Mark {
         if !self.may_have(name) {
             return Mark::default();
         }

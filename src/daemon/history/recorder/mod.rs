@@ -122,7 +122,7 @@ impl History {
     ) -> Option<Admitted> {
         let is_grant = matches!(lock_event, LockEvent::Granted { .. });
         // After a grant the mark stays, since the end of the hold needs it too.
-        let mark = if is_grant { self.marks.of(name, &claim) } else { self.marks.take(name, &claim) };
+        let mark = if is_grant { self.marks.get(name, &claim) } else { self.marks.take(name, &claim) };
         // A request can be found to be replaced only after the engine has granted it. Its client
         // never learns of that grant, so the hold is recorded as a wait that ended as "replaced".
         if mark.is_replaced

@@ -217,7 +217,7 @@ mod tests {
         let mut session = Session::new(id, Arc::clone(shared), Arc::clone(&mailbox), Codec::stream());
         let (input, mut output) = (requests.join("\n") + "\n", Vec::new());
         session.turn(Wake::Input, &mut input.as_bytes(), &mut TimeSlice::endless(), &mut output);
-        Frozen::of(session, mailbox, output)
+        Frozen::without_client(session, mailbox, output)
     }
 
     /// A holder whose thread is held up does not come to rest. That is noticed, so that its lock

@@ -45,7 +45,7 @@ pub(crate) const RUN: [&NameFileKind; 3] = [&ENDS, &KEYS, &STAMPS];
 /// # Errors
 /// If the file cannot be written. The stamp stays in force.
 pub(crate) fn keep_end(lock_dir: &LockDirectory, name: &LockName, run: &Run, runner: Runner<'_>) -> Result<(), Fault> {
-    let file = NameFile::of(lock_dir, &ENDS, name);
+    let file = NameFile::new(lock_dir, &ENDS, name);
     // A run that states whether it has begun or ended wants to be shown.
     let is_shown = run.state.is_some();
     let counts_for_a_job = run.counts && run.job.is_some();
@@ -169,7 +169,7 @@ pub(super) fn keep_report(
         by: Some((runner.session, runner.pid)),
         ..EndFile::default()
     };
-    update(&NameFile::of(lock_dir, &ENDS, name), IfMissing::Create, |recorded| {
+    update(&NameFile::new(lock_dir, &ENDS, name), IfMissing::Create, |recorded| {
         let mut jobs = recorded.jobs.clone();
         let latest = match report.stamp_ms {
             Some(stamp_ms) => {
@@ -193,7 +193,7 @@ pub(super) fn keep_latest_shown(
     job: JobKey,
     stamp_ms: i64,
 ) -> Result<(), Cause> {
-    update(&NameFile::of(lock_dir, &ENDS, name), IfMissing::Create, |mut run| {
+    update(&NameFile::new(lock_dir, &ENDS, name), IfMissing::Create, |mut run| {
         run.jobs.add(stamp_ms, job);
         if before.has_latest() {
             // The stamp no longer has this run's time.
@@ -217,7 +217,7 @@ pub(super) fn update_keys(
     keys: KeyFile,
     spare_bytes: usize,
 ) -> Result<(), Cause> {
-    let file = NameFile::of(lock_dir, &KEYS, name);
+    let file = NameFile::new(lock_dir, &KEYS, name);
     let Some(opened) = open_to_write(&file, if_missing)? else { return Ok(()) };
     let mut bytes = KEYS.read(&opened).map_err(|error| Cause::io(Operation::ReadStamp, &error))?;
     let recorded = KeyFile::parse(&bytes).ok_or(Cause::ForeignStamp)?;
@@ -235,7 +235,7 @@ pub(super) fn update_keys(
 /// Reads from a name's end file when each job last ran. If the file is missing or cannot be read,
 /// the result is empty, and so the stamp counts for every job.
 pub(super) fn read_by_job(lock_dir: &LockDirectory, name: &LockName) -> ByJob {
-    let Ok(Some(bytes)) = NameFile::of(lock_dir, &ENDS, name).read() else {
+    let Ok(Some(bytes)) = NameFile::new(lock_dir, &ENDS, name).read() else {
         return ByJob::default();
     };
     match content(&bytes) {
@@ -253,13 +253,13 @@ pub(super) fn preserve_run_of_unknown_job(lock_dir: &LockDirectory, name: &LockN
         // Only the name's other jobs need this, so a failure must not hold up the current one.
         // The current run is written to the same file afterwards, and that write reports a failure.
         let _ =
-            update(&NameFile::of(lock_dir, &ENDS, name), IfMissing::Create, |recorded| EndFile { jobs, ..recorded });
+            update(&NameFile::new(lock_dir, &ENDS, name), IfMissing::Create, |recorded| EndFile { jobs, ..recorded });
     }
 }
 
 /// Returns `None` if there is no whole stamp.
 fn read_stamp_ms(lock_dir: &LockDirectory, name: &LockName) -> io::Result<Option<i64>> {
-    let Some(bytes) = NameFile::of(lock_dir, &STAMPS, name).read()? else {
+    let Some(bytes) = NameFile::new(lock_dir, &STAMPS, name).read()? else {
         return Ok(None);
     };
     match stamp_text::content(&bytes) {

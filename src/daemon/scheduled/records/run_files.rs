@@ -69,7 +69,7 @@ impl RunFiles {
     /// The end file's run is used even if it is outdated ([`Self::has_latest`]). So `ended` may be
     /// that of an earlier run, and callers go by its age.
     ///
-    /// Unlike `LatestRun::of`, this takes `began_ms` as it is stored, so a run looks younger if
+    /// Unlike `LatestRun::from_end_file`, this takes `began_ms` as it is stored, so a run looks younger if
     /// `run_end::keep_latest_shown` has moved that time. This matters only for the record of an
     /// older daemon, which lacks `ended_ms` or `by`.
     #[must_use]
@@ -234,7 +234,7 @@ impl KnownRun {
         self.files.now_ms = now_ms;
         self.files.end_file = run;
         if self.files.has_latest() {
-            self.latest = Some(LatestRun::of(self.files.end_file.clone(), now_ms));
+            self.latest = Some(LatestRun::from_end_file(self.files.end_file.clone(), now_ms));
         }
     }
 
@@ -319,7 +319,7 @@ pub(crate) struct LatestRun {
 impl LatestRun {
     /// Converts an end file for display. Anyone who can write the file may have put anything into
     /// it, so a host name that no `hello` could have carried is left out.
-    fn of(run: EndFile, now_ms: i64) -> Self {
+    fn from_end_file(run: EndFile, now_ms: i64) -> Self {
         Self {
             age_ms: now_ms.abs_diff(run.true_began_ms()),
             period_ms: run.period_ms,
@@ -390,7 +390,7 @@ fn read_file(
     kind: &'static NameFileKind,
     name: &LockName,
 ) -> io::Result<Option<io::Result<Vec<u8>>>> {
-    match NameFile::of(lock_dir, kind, name).read() {
+    match NameFile::new(lock_dir, kind, name).read() {
         Err(error) if Damage::of_error(&error).is_some_and(|damage| damage.is_of_access()) => Err(error),
         read => Ok(read.transpose()),
     }
@@ -406,7 +406,7 @@ mod tests {
     fn forged_hosts_are_left_out() {
         for (host, is_shown) in [("web2", true), ("a\u{1b}[2J", false), (&"x".repeat(65), false)] {
             let run = EndFile { began_ms: 1, host: Some(host.to_owned()), ..EndFile::default() };
-            assert_eq!(LatestRun::of(run, 2).host.is_some(), is_shown, "{host:?}");
+            assert_eq!(LatestRun::from_end_file(run, 2).host.is_some(), is_shown, "{host:?}");
         }
     }
 

@@ -32,7 +32,7 @@ use distrilock_protocol::want::JobKey;
 /// A `stamp` request names its job by listing the job's `locks`, from which `run_of_job` computes
 /// `run.job`. Without `locks`, that is `None`.
 pub(crate) fn read_or_write_stamp(lock_dir: &LockDirectory, name: &LockName, run: Option<Run>) -> CallResult {
-    let stamp = NameFile::of(lock_dir, &STAMPS, name);
+    let stamp = NameFile::new(lock_dir, &STAMPS, name);
     let result = match run {
         Some(run) if run.counts => write_stamp(lock_dir, name, run),
         // This run will count only if it succeeds. It has to learn now, before it starts its work,
@@ -120,7 +120,7 @@ pub(super) fn write_stamp_at(
     job: Option<JobKey>,
 ) -> Result<(), Cause> {
     let failed = |error: io::Error| Cause::io(Operation::WriteStamp, &error);
-    let stamp = NameFile::of(lock_dir, &STAMPS, name);
+    let stamp = NameFile::new(lock_dir, &STAMPS, name);
     let file = stamp.open_or_create(&RUN)?;
     let previous_bytes = STAMPS.read(&file).map_err(failed)?;
     let previous_ms = match content(&previous_bytes) {

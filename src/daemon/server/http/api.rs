@@ -233,7 +233,7 @@ pub(super) async fn jobs(site: &Site, who: &Identity, query: &Query<'_>) -> Resu
                 page.more = true;
                 break;
             }
-            let JudgedJob { run, attempt, status, last_failure, last_gap } = states.of(lock, known);
+            let JudgedJob { run, attempt, status, last_failure, last_gap } = states.judge(lock, known);
             page.jobs.push(JobEntry {
                 lock: lock.clone(),
                 state: status.state.word(),
@@ -288,7 +288,7 @@ pub(super) async fn daemons(site: &Site) -> Response {
     // In this list, `failing` is only about the lock directory and its settings.
     let lacks_descriptors = false;
     let error =
-        Diagnosis::of(shared, &health, lacks_descriptors).report(may_look).failure().map(|it| it.message.clone());
+        Diagnosis::new(shared, &health, lacks_descriptors).report(may_look).failure().map(|it| it.message.clone());
     let state = match error {
         Some(_) => DaemonHealth::Failing,
         None if shared.locks.is_draining() => DaemonHealth::Draining,
@@ -316,7 +316,7 @@ pub(super) async fn node(site: &Site, who: &Identity, pool: DescriptorPool) -> R
     let checkup = shared.health_check.health().await;
     // `Site::may` has checked the right to look at all locks.
     let may_look = true;
-    let health = Diagnosis::of(shared, &checkup, pool == DescriptorPool::Reserve).report(may_look);
+    let health = Diagnosis::new(shared, &checkup, pool == DescriptorPool::Reserve).report(may_look);
     let Health { storage, descriptors, .. } = checkup;
     let Totals { held: locks, waiting: waiters, .. } = count(site).await;
     // The histogram of waits has an entry for every grant, even for one without a wait.

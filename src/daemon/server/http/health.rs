@@ -27,7 +27,7 @@ pub(super) async fn ready(site: &Site, who: &Identity, pool: DescriptorPool) -> 
     let is_short = pool == DescriptorPool::Reserve;
     // With a shortage the answer is "not ready" anyway, so it does not wait for the storage.
     let checkup = if is_short { shared.health_check.latest() } else { shared.health_check.health().await };
-    let report = Diagnosis::of(shared, &checkup, is_short).report(site.may_look(who, None).is_ok());
+    let report = Diagnosis::new(shared, &checkup, is_short).report(site.may_look(who, None).is_ok());
     let lines = report.problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
     match report.ready {
         true if lines.is_empty() => Ok(text(StatusCode::OK, "ok")),

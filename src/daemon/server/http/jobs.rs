@@ -130,7 +130,7 @@ impl<'a> JobStates<'a> {
     }
 
     /// Judges a job by the newest reading of its record.
-    pub(super) fn of(&self, lock: &LockName, known: &KnownRun) -> JudgedJob {
+    pub(super) fn judge(&self, lock: &LockName, known: &KnownRun) -> JudgedJob {
         if let Some(Recheck { lock_use, reading }) = self.rechecked.get(lock)
             && let Some(newer) = reading.known.get(lock)
         {
@@ -148,7 +148,7 @@ impl<'a> JobStates<'a> {
         let mut jobs = Vec::new();
         for (lock, known) in &self.runs.known {
             if known.is_of_job() {
-                jobs.push((lock, self.of(lock, known)));
+                jobs.push((lock, self.judge(lock, known)));
             }
             breathe(&mut slice).await;
         }
@@ -183,7 +183,7 @@ fn runs_without_end(runs: &RunsRead) -> Vec<(&LockName, Attempt)> {
 
 fn judge(reading: &RunsRead, known: &KnownRun, lock_use: impl FnOnce() -> LockUse) -> JudgedJob {
     let (run, attempt) = reading.shown(known);
-    let status = JobStatus::of(run, attempt.as_ref(), known.schedule.as_ref(), lock_use);
+    let status = JobStatus::judge(run, attempt.as_ref(), known.schedule.as_ref(), lock_use);
     let JobSchedule { last_failure, last_gap, .. } = reading.schedule(known).unwrap_or_default();
     JudgedJob { run, attempt, status, last_failure, last_gap }
 }

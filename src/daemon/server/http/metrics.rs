@@ -155,7 +155,7 @@ pub(super) async fn page(site: &Site, format: Format, pool: DescriptorPool) -> R
     families.extend(troubles(&site.shared));
     families.extend(certificates(&site.shared));
     families.extend(daemon(site, &health));
-    families.push(problems(&Diagnosis::of(&site.shared, &health, pool == DescriptorPool::Reserve)));
+    families.push(problems(&Diagnosis::new(&site.shared, &health, pool == DescriptorPool::Reserve)));
     let mut registry = Registry::with_prefix("distrilock");
     registry.register_collector(Box::new(Scrape(families)));
     let mut body = String::new();

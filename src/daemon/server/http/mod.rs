@@ -160,7 +160,7 @@ impl Site {
             // A session would keep its descriptor, so it cannot have one from the reserve.
             return if pool == DescriptorPool::Usual { Ok(response) } else { Err(health::no_room()) };
         }
-        let query = Query::of(request.uri(), route.parameters())?;
+        let query = Query::parse(request.uri(), route.parameters())?;
         match route {
             Route::WebSocket => unreachable!("it has been negotiated"),
             Route::StatusPage => Ok(page::page()),

@@ -13,7 +13,7 @@ pub(super) struct Query<'a>(Vec<(&'a str, &'a str)>);
 impl<'a> Query<'a> {
     /// Parses the query string of `address`. It refuses a parameter that is not among the `known`
     /// ones, or that is repeated.
-    pub(super) fn of(address: &'a Uri, known: &[&str]) -> Result<Self, Refusal> {
+    pub(super) fn parse(address: &'a Uri, known: &[&str]) -> Result<Self, Refusal> {
         let mut found: Vec<(&str, &str)> = Vec::new();
         for parameter in address.query().unwrap_or_default().split('&').filter(|parameter| !parameter.is_empty()) {
             let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));

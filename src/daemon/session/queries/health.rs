@@ -36,7 +36,7 @@ pub(in crate::daemon::session) fn reply(
     let Some(checkup) = checkup else { return Err(not_checked()) };
     let may_look = caller.require(shared, Right::Look, None).is_ok();
     let lacks_descriptors = false;
-    Ok(Diagnosis::of(shared, checkup, lacks_descriptors).report(may_look))
+    Ok(Diagnosis::new(shared, checkup, lacks_descriptors).report(may_look))
 }
 
 fn not_checked() -> Refused {

@@ -127,7 +127,7 @@ impl PartialListing {
 
     /// Starts a listing for a client that asks about one name. It will show the holders and waiters
     /// at all daemons, and the last run of the name's job.
-    pub(in crate::daemon::session) fn of(name: LockName) -> Self {
+    pub(in crate::daemon::session) fn for_name(name: LockName) -> Self {
         let runs = Some(RunsQuestion::about(RunsOf::Name(name.clone())));
         Self { only: Some(name), all: true, runs, ..Self::default() }
     }

@@ -128,7 +128,7 @@ pub(crate) struct NameFile<'a> {
 }
 
 impl<'a> NameFile<'a> {
-    pub(crate) fn of(lock_dir: &'a LockDirectory, kind: &'static NameFileKind, name: &LockName) -> Self {
+    pub(crate) fn new(lock_dir: &'a LockDirectory, kind: &'static NameFileKind, name: &LockName) -> Self {
         Self { lock_dir, kind, file: format!("{name}{}", kind.suffix) }
     }
 

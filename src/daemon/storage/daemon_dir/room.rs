@@ -144,7 +144,7 @@ impl Expiry<'_> {
     /// Returns whether none of the files of a name's record has to stay.
     pub(crate) fn applies_to(&self, name: &LockName) -> Result<bool, Fault> {
         for kind in self.record {
-            let file = NameFile::of(self.lock_dir, kind, name);
+            let file = NameFile::new(self.lock_dir, kind, name);
             let failed = |error| Fault::io(Operation::Read, file.path().to_string_lossy(), &error);
             if file.is_needed(self.retention, self.now).map_err(failed)? {
                 return Ok(false);
@@ -169,7 +169,7 @@ impl Expiry<'_> {
                 return Ok(false);
             }
             for kind in self.record {
-                let file = NameFile::of(self.lock_dir, kind, name);
+                let file = NameFile::new(self.lock_dir, kind, name);
                 let failed = |error| Fault::io(Operation::Remove, file.path().to_string_lossy(), &error);
                 if let Some(folder) = if_exists(self.lock_dir.dir.subfolder(kind.folder)).map_err(failed)? {
                     if_exists(self.lock_dir.remove_under(lock, &folder, &file.file)).map_err(failed)?;
@@ -201,7 +201,7 @@ mod tests {
     }
 
     fn write(lock_dir: &LockDirectory, kind: &'static NameFileKind, lock: &str, text: &str, days_ago: u64) {
-        let path = NameFile::of(lock_dir, kind, &name(lock)).path();
+        let path = NameFile::new(lock_dir, kind, &name(lock)).path();
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, text).unwrap();
         File::open(&path).unwrap().set_modified(SystemTime::now() - Duration::from_millis(days_ago * DAY_MS)).unwrap();
@@ -211,8 +211,8 @@ mod tests {
     fn make_room(lock_dir: &LockDirectory, retention: Retention) -> Vec<String> {
         let mut names = STAMPS.names(&lock_dir.dir).unwrap();
         let folder = lock_dir.dir.subfolder(STAMPS.folder).unwrap();
-        let deleted = NameFile::of(lock_dir, &STAMPS, &name("n")).delete_old(&folder, &names, &RUN, retention);
-        names.retain(|name| !NameFile::of(lock_dir, &STAMPS, name).path().exists());
+        let deleted = NameFile::new(lock_dir, &STAMPS, &name("n")).delete_old(&folder, &names, &RUN, retention);
+        names.retain(|name| !NameFile::new(lock_dir, &STAMPS, name).path().exists());
         assert_eq!(deleted, names.len());
         names.sort();
         names.iter().map(ToString::to_string).collect()

@@ -76,7 +76,7 @@ impl Crashed {
                 // Its daemon or keeper lives, or it is being created or removed.
                 Ok(found) if found.is_locked || found.bytes.is_empty() => {}
                 Ok(found) => {
-                    crashed.add(Crash::of(lock_dir, found, &own, roster));
+                    crashed.add(Crash::new(lock_dir, found, &own, roster));
                     crashed.paths.push(lock_dir.dir.path.join(name));
                 }
                 Err(error) => crashed.add_unreadable(&error),
@@ -149,7 +149,7 @@ impl Crashed {
 
 impl Crash {
     /// `own` is the record of this process, with its host and boot ID.
-    fn of(lock_dir: &LockDirectory, found: OtherKeeperFile, own: &KeeperRecord, roster: RosterState) -> Self {
+    fn new(lock_dir: &LockDirectory, found: OtherKeeperFile, own: &KeeperRecord, roster: RosterState) -> Self {
         let mut record = match found.content {
             Some(record) => record,
             // The file is damaged, or was written on a full disk.
@@ -237,7 +237,7 @@ mod tests {
             let name = format!("{KEEPER_PREFIX}{host}");
             std::fs::write(lock_dir.dir.path.join(&name), record_of(host).to_line().unwrap()).unwrap();
             let found = OtherKeeperFile::read(&lock_dir.dir, &name).unwrap();
-            let crash = Crash::of(&lock_dir, found, &record_of("here"), RosterState::Complete);
+            let crash = Crash::new(&lock_dir, found, &record_of("here"), RosterState::Complete);
             assert_eq!(crash.is_of_this_host, is_of_this_host, "{host}");
         }
     }

@@ -361,7 +361,7 @@ pub(super) static UNCONFIRMED: FileSystem = FileSystem {
 };
 
 impl FileSystem {
-    pub(super) fn of(kind: &str, source: &str, options: &[String]) -> &'static Self {
+    pub(super) fn identify(kind: &str, source: &str, options: &[String]) -> &'static Self {
         let program = fuse_program(kind, source);
         for row in FILE_SYSTEMS {
             let is_type_listed = match program {
@@ -388,7 +388,7 @@ impl FileSystem {
     /// Returns whether a type, as in a mount unit or in /etc/fstab, is known to belong to this host
     /// alone. Any other may be that of a mount helper, such as `efs` or `aznfs`.
     pub(super) fn is_local(kind: &str) -> bool {
-        matches!(Self::of(kind, "", &[]).support, Support::Local | Support::NoFiles)
+        matches!(Self::identify(kind, "", &[]).support, Support::Local | Support::NoFiles)
     }
 
     /// Returns whether a type of file system whose locks are [`Support::Unproven`] is made for
@@ -467,7 +467,7 @@ mod tests {
         ] {
             let mounts = entries(format!("30 22 0:40 / /srv/locks rw,relatime shared:1 - {line}").as_bytes());
             let [mount] = &*mounts else { panic!("{line} is not read") };
-            let found = FileSystem::of(&mount.kind, &mount.source, &mount.options);
+            let found = FileSystem::identify(&mount.kind, &mount.source, &mount.options);
             assert_eq!(found.support, support, "{line}");
         }
     }

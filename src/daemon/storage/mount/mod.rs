@@ -299,7 +299,7 @@ fn entry_under<'a>(directory: &Path, entries: &'a [MountEntry]) -> Result<&'a Mo
 /// # Errors
 /// If those tables show that locks on it cannot be trusted.
 fn judge(entry: &MountEntry, stats: &[u8]) -> Result<Mount, MountError> {
-    let known = FileSystem::of(&entry.kind, &entry.source, &entry.options);
+    let known = FileSystem::identify(&entry.kind, &entry.source, &entry.options);
     let mount_point = entry.mount_point.clone();
     match known.support {
         Support::Local => Ok(Mount::Local),

@@ -19,7 +19,7 @@ pub(super) fn check_lower_file_system(entry: &MountEntry, entries: &[MountEntry]
         return Ok(None);
     }
     let Some(lower) = lower_mount(entry, entries) else { return Ok(Some(doubt_about(entry))) };
-    match FileSystem::of(&lower.kind, &lower.source, &lower.options).support {
+    match FileSystem::identify(&lower.kind, &lower.source, &lower.options).support {
         Support::Local => Ok(None),
         Support::Unproven if !FileSystem::is_shared(&lower.kind) => Ok(Some(doubt_about(entry))),
         _ => Err(MountError::Refused {

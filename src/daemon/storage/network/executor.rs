@@ -79,7 +79,7 @@ impl<'a> NetworkExecutor<'a> {
         name: &'a LockName,
         file: Option<OpenFile>,
     ) -> Self {
-        let deletion_watch = DeletionWatch::of(file.as_ref());
+        let deletion_watch = DeletionWatch::new(file.as_ref());
         Self {
             lock_dir,
             network,

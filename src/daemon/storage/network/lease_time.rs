@@ -120,7 +120,7 @@ mod tests {
     }
 
     fn started(seconds: u64) -> (LeaseTime, Lease) {
-        let timing = Timing::of(s(seconds), None, None, s(45));
+        let timing = Timing::new(s(seconds), None, None, s(45));
         (LeaseTime::new(timing), Lease::new(Moment(0), clock::span(timing.silence)))
     }
 

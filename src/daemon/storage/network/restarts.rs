@@ -69,7 +69,7 @@ impl Restarts {
     ///
     /// # Errors
     /// If the kernel's statistics of mounts cannot be read.
-    pub(crate) fn of(directory: &Path, nfs: &Nfs4, lease: Duration) -> io::Result<Self> {
+    pub(crate) fn new(directory: &Path, nfs: &Nfs4, lease: Duration) -> io::Result<Self> {
         Self::with_statistics(File::open(STATISTICS)?, directory, nfs, lease)
     }
 

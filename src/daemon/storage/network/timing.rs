@@ -61,7 +61,7 @@ impl Timing {
     /// but at most 10 s). Probes of the server are a sixth of the silence apart. Only
     /// [`Self::check`] says whether the result is safe.
     #[must_use]
-    pub fn of(lease: Duration, silence: Option<Duration>, stop: Option<Duration>, dead_after: Duration) -> Self {
+    pub fn new(lease: Duration, silence: Option<Duration>, stop: Option<Duration>, dead_after: Duration) -> Self {
         let silence = silence.unwrap_or(lease * 2 / 3);
         let stop = stop.unwrap_or((lease / 6).min(Duration::from_secs(10)));
         Self { lease, silence, probe_every: silence / 6, stop, dead_after }
@@ -84,7 +84,7 @@ impl Timing {
         if safe_silence_max < SILENCE_MIN.min(self.silence) {
             return None;
         }
-        Some(Self::of(lease, Some(silence), Some(stop), self.dead_after))
+        Some(Self::new(lease, Some(silence), Some(stop), self.dead_after))
     }
 
     /// Returns the least time for which locks remain certain, at any moment while the server
@@ -203,9 +203,9 @@ mod tests {
     #[test]
     fn defaults_are_safe() {
         for lease in [8, 10, 15, 30, 45, 60, 90, 120, 300] {
-            Timing::of(s(lease), None, None, s(45)).check().unwrap();
+            Timing::new(s(lease), None, None, s(45)).check().unwrap();
         }
-        let timing = Timing::of(s(90), None, None, s(45));
+        let timing = Timing::new(s(90), None, None, s(45));
         assert_eq!((timing.silence, timing.probe_every, timing.stop), (s(60), s(10), s(10)));
     }
 
@@ -213,7 +213,7 @@ mod tests {
     /// leaves half of the tolerated time.
     #[test]
     fn silence_before_doubt() {
-        let timing = Timing::of(s(90), None, None, s(45));
+        let timing = Timing::new(s(90), None, None, s(45));
         assert!(!timing.is_silence(s(20)) && timing.is_silence(s(21)));
         assert!(timing.is_silence(timing.silence / 2));
     }
@@ -223,18 +223,18 @@ mod tests {
     #[test]
     fn unsafe_times_are_refused() {
         let message = |timing: Timing| timing.check().unwrap_err().to_string();
-        let slow = message(Timing::of(s(90), Some(s(85)), None, s(45)));
+        let slow = message(Timing::new(s(90), Some(s(85)), None, s(45)));
         assert!(slow.contains("96 s") && slow.contains("lease time is 90 s"), "{slow}");
-        let short = message(Timing::of(s(5), None, None, s(45)));
+        let short = message(Timing::new(s(5), None, None, s(45)));
         assert!(short.contains("raise the lease time"), "{short}");
-        let peer = message(Timing::of(s(90), None, Some(s(10)), s(12)));
+        let peer = message(Timing::new(s(90), None, Some(s(10)), s(12)));
         assert!(peer.contains("--dead-after"), "{peer}");
     }
 
     /// Whatever a lease is shortened to, the times that follow are safe, or there are none.
     #[test]
     fn times_within_a_shorter_lease_are_safe() {
-        for start in [Timing::of(s(90), None, None, s(45)), Timing::of(s(90), Some(s(83)), Some(s(5)), s(45))] {
+        for start in [Timing::new(s(90), None, None, s(45)), Timing::new(s(90), Some(s(83)), Some(s(5)), s(45))] {
             for lease in 0..=90 {
                 match start.within(s(lease), start.stop) {
                     Some(timing) => timing.check().unwrap(),

@@ -109,5 +109,5 @@ fn run_crash_checks(lock_dir: &LockDirectory, name: &LockName, mut file: Option<
 /// The table has only a bit for a whole class of names, so this can return too many daemons.
 #[inline]
 fn peers_that_may_use(lock_dir: &LockDirectory, name: &LockName) -> io::Result<Vec<usize>> {
-    with_table(lock_dir, |open| open.table.other_users(Key::of(name), open.index))
+    with_table(lock_dir, |open| open.table.other_users(Key::from_name(name), open.index))
 }

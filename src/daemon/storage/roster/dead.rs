@@ -113,7 +113,7 @@ pub(in crate::daemon::storage) fn is_delayed(lock_dir: &LockDirectory, name: &Lo
             return true;
         }
         lock_dir.roster.update_dead(id, |dead| {
-            dead.kicked.insert(Key::of(name));
+            dead.kicked.insert(Key::from_name(name));
         });
     }
     false

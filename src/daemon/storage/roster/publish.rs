@@ -26,14 +26,14 @@ pub(super) fn list_name(lock_dir: &LockDirectory, name: &LockName, file: &mut Op
         return write_delay(lock_dir);
     }
     list_unwritten(lock_dir, name, file);
-    write_registration(lock_dir, Some(Key::of(name)))
+    write_registration(lock_dir, Some(Key::from_name(name)))
 }
 
 /// Lists the name only in memory. Other daemons see it after the next write.
 pub(in crate::daemon::storage) fn list_unwritten(lock_dir: &LockDirectory, name: &LockName, file: &mut OpenFile) {
     let roster = &lock_dir.roster;
     let mut own = locked(&roster.own);
-    let position = own.names.add(Key::of(name));
+    let position = own.names.add(Key::from_name(name));
     file.listing = Some(Listing::new(position, &roster.sweeper));
 
     // The background thread has work to do: it saves on the disk that this daemon has granted

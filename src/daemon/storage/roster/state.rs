@@ -142,7 +142,7 @@ impl DeadDaemon {
     fn kept_locks(&self) -> Option<KeptLocks> {
         let mut locks = Vec::new();
         for name in self.shown.as_deref().unwrap_or_default() {
-            if self.delay_left(Key::of(name)).is_some() {
+            if self.delay_left(Key::from_name(name)).is_some() {
                 locks.push(name.clone());
             }
         }
@@ -190,7 +190,7 @@ impl Roster {
     /// A name has to wait for all dead daemons that had it in use, so the longest time counts.
     pub(in crate::daemon::storage) fn withheld_for(&self, name: &LockName) -> Option<Millis> {
         let all_dead = locked(&self.dead);
-        all_dead.iter().filter_map(|dead| dead.delay_left(Key::of(name))).max()
+        all_dead.iter().filter_map(|dead| dead.delay_left(Key::from_name(name))).max()
     }
 
     pub(in crate::daemon::storage) fn kept_locks(&self) -> Vec<KeptLocks> {
@@ -201,7 +201,7 @@ impl Roster {
     pub(super) fn ids_delaying(&self, name: &LockName) -> Vec<u64> {
         let mut ids = Vec::new();
         for dead in locked(&self.dead).iter() {
-            if dead.delay_left(Key::of(name)).is_some() {
+            if dead.delay_left(Key::from_name(name)).is_some() {
                 ids.push(dead.id);
             }
         }

@@ -73,7 +73,7 @@ pub(super) struct Bucket {
 
 impl Key {
     /// A key is never all zeros or all ones, which mean a lost page and a gap in a list of names.
-    pub(in crate::daemon::storage) fn of(name: &LockName) -> Self {
+    pub(in crate::daemon::storage) fn from_name(name: &LockName) -> Self {
         Self(fnv1a_64(name.as_str().as_bytes()).clamp(1, u64::MAX - 1))
     }
 
@@ -279,7 +279,7 @@ mod tests {
         let record = Record { id: 0x0201, delay: Millis(27_000), heartbeat: 3, lacks_list: false, is_remote: true };
         let bytes = [1, 2, 0, 0, 0, 0, 0, 0, 0x78, 0x69, 0, 0, 3, 0, 0, 1];
         assert_eq!((record.encode(), Record::decode(&bytes)), (bytes.to_vec(), record));
-        let key = Key::of(&LockName::parse(b"foobar").unwrap());
+        let key = Key::from_name(&LockName::parse(b"foobar").unwrap());
         assert_eq!(
             (key.0, key.bucket(), row_offset(25, 3)),
             (0x8594_4171_f739_67e8, Bucket { row: 25, mask: 2 }, 20_995)

@@ -1,4 +1,4 @@
-//! [`Hold`]: what the detached holder (see [`super::holder`]) does from the grant to the release.
+//! [`DetachedHold`]: what the detached holder (see [`super::holder`]) does from the grant to the release.
 //! It keeps the lock while the script's [`Work`] goes on, and stops the work if the lock is lost.
 //! Meanwhile it answers the script's later commands (`holder_socket`), and other commands on this
 //! host that want one of its names (`lock::script_holders`).
@@ -38,7 +38,7 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const KILL_DUTY_CYCLE: DutyCycle =
     DutyCycle { factor: 50, shortest: STOP_CHECK_INTERVAL, longest: Duration::from_secs(5) };
 
-pub(super) struct Hold<'a> {
+pub(super) struct DetachedHold<'a> {
     options: &'a LockOptions,
     lock: AcquiredLock,
     work: Work,
@@ -55,7 +55,7 @@ enum Ending {
     Visited(UnixStream),
 }
 
-impl<'a> Hold<'a> {
+impl<'a> DetachedHold<'a> {
     pub(super) fn new(options: &'a LockOptions, lock: AcquiredLock, work: Work) -> Self {
         Self { options, lock, work, clock: StopClock::start() }
     }
@@ -118,7 +118,7 @@ impl<'a> Hold<'a> {
 
     fn greet_if_within(&self, visitor: &UnixStream) {
         if let Some(pid) = visitor.peer_cred().ok().and_then(|peer| peer.pid())
-            && ProcessHandle::of(Pid::from_raw(pid)).is_some_and(|process| self.work.includes(process))
+            && ProcessHandle::from_pid(Pid::from_raw(pid)).is_some_and(|process| self.work.includes(process))
         {
             let session = match self.work {
                 Work::Script(_) => self.lock.client.welcome().session.as_str(),

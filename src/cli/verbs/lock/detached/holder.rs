@@ -22,7 +22,7 @@ use nix::unistd::{chdir, dup2_stdout, setsid};
 
 use super::super::json;
 use super::super::outcome::{print, report};
-use super::hold::Hold;
+use super::hold::DetachedHold;
 use super::work::Work;
 use crate::cli::error::CommandError;
 use crate::cli::lock::acquire::AcquiredLock;
@@ -118,7 +118,7 @@ async fn acquire_and_hold(
         lock.release().await;
         return Err(error);
     }
-    Hold::new(options, lock, work).until_over(listener, name_sockets).await;
+    DetachedHold::new(options, lock, work).until_over(listener, name_sockets).await;
     Ok(status::DONE)
 }
 

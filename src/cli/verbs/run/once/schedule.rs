@@ -72,7 +72,7 @@ impl Schedule {
             }
         }
         let shown_names = options.acquire.names.shown();
-        Ok(Self { once, serves: Serves::of(&run)?, is_forced: options.force, began, names, shown_names, run })
+        Ok(Self { once, serves: Serves::from_run(&run)?, is_forced: options.force, began, names, shown_names, run })
     }
 
     pub(super) fn age(&self) -> Duration {

@@ -193,7 +193,7 @@ impl Phase {
                 Outcome { record: Some(Ending::Signal(SIGKILL).status()), report: None }.kill()
             }
             (Self::Running, Elapsed(Timer::MaxHold)) => {
-                (Self::Stopping(Outcome::of(status::TOO_LONG)), vec![TOO_LONG, Action::Terminate])
+                (Self::Stopping(Outcome::from_status(status::TOO_LONG)), vec![TOO_LONG, Action::Terminate])
             }
             (Self::Running, Elapsed(Timer::WakeLauncher)) => stay(vec![Action::WakeLauncher]),
             (Self::Running, Elapsed(Timer::SignalOnce)) => stay(vec![NOT_ENDED, Action::Kill]),
@@ -282,7 +282,8 @@ impl Phase {
             _ => Awaited::Nothing,
         };
         // In Kept, the run's end has been recorded and reported already.
-        let outcome = if self == Self::Kept { Outcome::default() } else { Outcome::of(options.lost_status(&lost)) };
+        let outcome =
+            if self == Self::Kept { Outcome::default() } else { Outcome::from_status(options.lost_status(&lost)) };
         (Self::Lost(outcome, awaited), vec![Action::AnnounceLoss(lost.clone()), Action::StartStopTime(lost)])
     }
 }
@@ -302,7 +303,7 @@ impl Awaited {
 impl Outcome {
     /// Reports this status, and records it unless it is 0. A revoked session can still record one,
     /// and the status of `--lost-exit-code 0` would look like a successful run.
-    fn of(status: u8) -> Self {
+    fn from_status(status: u8) -> Self {
         let record = if status == status::DONE { None } else { Some(status) };
         Self { record, report: Some(status) }
     }

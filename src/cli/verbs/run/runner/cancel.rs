@@ -91,7 +91,7 @@ impl Cancel {
     fn of_gitlab(this: ProcessHandle) -> Option<Self> {
         let script = gitlab_subshell(this)?;
         let mut shells = Vec::from_iter(script.group_leader());
-        match PodShell::of(this) {
+        match PodShell::find(this) {
             PodShell::Running(shell) => shells.push(shell),
             PodShell::Ended => return Some(Self::Already),
             PodShell::NotFound => {}
@@ -109,7 +109,7 @@ impl Cancel {
 
     /// GitHub signals only the first process of a step. After `exec`, that is this one.
     fn of_github(this: ProcessHandle) -> Option<Self> {
-        let marked = MarkedAncestors::of(this, GITHUB_MARK)?;
+        let marked = MarkedAncestors::find(this, GITHUB_MARK)?;
         // A run that was started with `&` may be an orphan without any cancel.
         if is_left_behind(marked.top) && !is_in_background() && !has_living_shell(marked.top, GITHUB_MARK, 0) {
             return Some(Self::Already);
@@ -120,7 +120,7 @@ impl Cancel {
     }
 
     fn of_other(runner: &Runner, this: ProcessHandle) -> Option<Self> {
-        let marked = MarkedAncestors::of(this, runner.mark)?;
+        let marked = MarkedAncestors::find(this, runner.mark)?;
         // The run was started with `&`.
         if is_in_background() {
             return None;
@@ -164,7 +164,7 @@ struct MarkedAncestors {
 
 impl MarkedAncestors {
     /// Returns `None` if the mark is not set in our own environment.
-    fn of(process: ProcessHandle, mark: &str) -> Option<Self> {
+    fn find(process: ProcessHandle, mark: &str) -> Option<Self> {
         let value = variable(mark)?;
         Some(Self::with_value(process, mark, &value))
     }

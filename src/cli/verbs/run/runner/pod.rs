@@ -18,7 +18,7 @@ pub(super) enum PodShell {
 }
 
 impl PodShell {
-    pub(super) fn of(this: ProcessHandle) -> Self {
+    pub(super) fn find(this: ProcessHandle) -> Self {
         // Subshells have the same command line, and may end while the job goes on.
         let outermost = this.ancestors().filter(|ancestor| runs_a_stage(*ancestor)).last();
         match (outermost, script_path_end()) {

@@ -259,7 +259,7 @@ impl LockedStep<'_> {
     }
 
     fn file(&self, kind: &'static NameFileKind) -> NameFile<'_> {
-        NameFile::of(self.lock_dir, kind, &self.call.request.lock)
+        NameFile::new(self.lock_dir, kind, &self.call.request.lock)
     }
 
     fn read_fault(&self, kind: &'static NameFileKind, error: &io::Error) -> Fault {

@@ -52,7 +52,7 @@ pub(crate) struct OnceCall {
 
 impl OnceCall {
     pub(crate) fn new(request: OnceRequest, saw_no_end: bool) -> Result<Self, CalendarError> {
-        let serves = Serves::of(&request.run)?;
+        let serves = Serves::from_run(&request.run)?;
         let mut names = vec![request.lock.clone()];
         // The protocol has checked the names.
         names.extend(request.run.names.iter().filter_map(|name| LockName::parse(name.as_bytes()).ok()));

@@ -73,7 +73,7 @@ impl OnceCall {
         run.per?;
         let at_ms = u64::try_from(files.now_ms).ok()?.checked_sub(self.request.age_ms)?;
         let corrected = OnceRun { at_ms: Some(at_ms), start_ms: None, end_ms: None, ..run.clone() };
-        Serves::of(&corrected).ok()?.key().map(str::to_owned)
+        Serves::from_run(&corrected).ok()?.key().map(str::to_owned)
     }
 
     /// The job's last run that counts, other than runs for a stated key.

@@ -39,7 +39,7 @@ struct Judged {
 }
 
 impl Askers {
-    pub(super) fn of(held: Vec<LockName>) -> Self {
+    pub(super) fn new(held: Vec<LockName>) -> Self {
         Self { held, judged: Vec::new() }
     }
 

@@ -79,9 +79,9 @@ impl ScriptWork {
             )));
         }
         let process = Arc::new(GivenProcess::open(pid)?);
-        let shell_end = HoldEnd::of(Some(process), OutputWatch::Ignored)
+        let shell_end = HoldEnd::new(Some(process), OutputWatch::Ignored)
             .map_err(CommandError::system("start a thread that waits"))?;
-        Ok(Some(Self { script, pid, shell_end: Some(shell_end), processes: Processes::of(script) }))
+        Ok(Some(Self { script, pid, shell_end: Some(shell_end), processes: Processes::new(script) }))
     }
 
     pub(super) fn pid(&self) -> Pid {
@@ -115,7 +115,7 @@ impl ScriptWork {
     /// unless it is the shell's own, since its reader would wait for our end.
     pub(super) fn begin(&mut self, options: &LockOptions, held: &Held) {
         let names = held.locks().iter().flat_map(|lock| options.acquire.names.both(&lock.name));
-        self.processes.askers = Askers::of(names.cloned().collect());
+        self.processes.askers = Askers::new(names.cloned().collect());
         let Script { shell, line } = self.script;
         // A shell gives a command its own process group if a person types the commands. So does a
         // script after `set -m`, which then merely gets the same hint.

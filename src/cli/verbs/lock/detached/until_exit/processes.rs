@@ -42,7 +42,7 @@ pub(super) struct Processes {
 }
 
 impl Processes {
-    pub(super) fn of(script: Script) -> Self {
+    pub(super) fn new(script: Script) -> Self {
         Self { script, known: Vec::new(), askers: Askers::default() }
     }
 

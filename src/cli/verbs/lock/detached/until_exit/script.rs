@@ -81,7 +81,7 @@ impl Script {
     /// is [`TAKING`] or [`UNLOCKING`].
     pub(super) fn around(command: ProcessHandle, named: Option<Pid>, options: &[&str]) -> Result<Self, CommandError> {
         if let Some(pid) = named {
-            let shell = ProcessHandle::of(pid).ok_or(UsageError::NoProcess(pid))?;
+            let shell = ProcessHandle::from_pid(pid).ok_or(UsageError::NoProcess(pid))?;
             return Ok(Self { shell, line: command });
         }
         let found = Self::parent_of(command)?.skip_wrappers(options)?;
