@@ -100,9 +100,8 @@ pub(super) fn main(line: CommandLine, arguments: &[OsString]) -> ExitCode {
     warnings::warn(&line, arguments);
     let servers = &line.servers;
     let ended = match line.verb {
-        // The last argument says whether the verb is `elect`.
-        Verb::Run(options) => return run::main(&options, servers, &arguments[1..], false),
-        Verb::Elect(options) => return run::main(&options, servers, &arguments[1..], true),
+        Verb::Run(options) => return run::main(&options, servers, &arguments[1..], run::Mode::Run),
+        Verb::Elect(options) => return run::main(&options, servers, &arguments[1..], run::Mode::Elect),
         Verb::Lock(options) => lock::main(&options, servers, &arguments[1..]),
         Verb::Try(options) => lock::main_of_try(options, servers, &arguments[1..]),
         Verb::Hold(options) => hold::main(&options, servers),

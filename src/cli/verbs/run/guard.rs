@@ -56,7 +56,7 @@ use super::inner_runs::{self, WaitsFor};
 use super::job::Job;
 use super::launcher_link::{ArrivedSignal, LAUNCHER_DIED, LauncherLink};
 use super::no_fork::{empty_stdin, report_not_acquired};
-use super::plan::RunPlan;
+use super::plan::{Mode, RunPlan};
 use super::report::GuardAfterwards;
 use super::signal_forwarding::EchoTime;
 use super::supervisor::Supervisor;
@@ -115,13 +115,13 @@ async fn guard(arguments: GuardArguments, line: &CommandLine, inherited: &[RawFd
     let (Verb::Run(options) | Verb::Elect(options)) = &line.verb else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    let elects = matches!(line.verb, Verb::Elect(_));
-    if elects {
+    let mode = if matches!(line.verb, Verb::Elect(_)) { Mode::Elect } else { Mode::Run };
+    if mode == Mode::Elect {
         // With its input from /dev/null, CMD does not get the terminal at its start. Ctrl-C then
         // reaches the launcher and ends `elect`, instead of ending only this round's CMD.
         empty_stdin()?;
     }
-    let plan = RunPlan::new(options, &line.servers, elects).map_err(|_| io::ErrorKind::InvalidInput)?;
+    let plan = RunPlan::new(options, &line.servers, mode).map_err(|_| io::ErrorKind::InvalidInput)?;
     let start_delay = Cell::new(start_delay);
     let mut guard =
         Guard { plan, given_signals, inherited, copy_sender, start_delay, link, suspension: Suspension::new() };
@@ -169,7 +169,7 @@ impl Guard<'_> {
             Err(NotStarted::Signal(signal)) => return self.link.report(Ending::Signal(signal), GuardAfterwards::Ends),
             Err(NotStarted::Error(error)) => {
                 let status = report_not_acquired(options, &error);
-                if self.plan.elects && nesting::is_final(&error) {
+                if self.plan.mode == Mode::Elect && nesting::is_final(&error) {
                     return self.link.report(Ending::Status(status), GuardAfterwards::GivesUp);
                 }
                 // These refusals are somebody's decision, which `--run-anyway` does not override.
@@ -441,7 +441,7 @@ impl Guard<'_> {
             LAUNCHER_DIED if self.link.launcher_died() => Err(NotStarted::LauncherDied),
             // Under `elect`, these signals are meant for CMD on the host that leads. A host that
             // still waits for the lock ignores them.
-            Signal::SIGHUP | Signal::SIGUSR1 | Signal::SIGUSR2 if self.plan.elects && !by_kernel => Ok(()),
+            Signal::SIGHUP | Signal::SIGUSR1 | Signal::SIGUSR2 if self.plan.mode == Mode::Elect && !by_kernel => Ok(()),
             Signal::SIGINT | Signal::SIGTERM | Signal::SIGHUP | Signal::SIGQUIT | Signal::SIGUSR1 | Signal::SIGUSR2 => {
                 Err(NotStarted::Signal(received.signal))
             }

@@ -83,14 +83,17 @@ pub(super) use ci::relay::{detach as main_of_detach, main as main_of_relay};
 pub(super) use exec_shim::main as main_of_exec_shim;
 pub(super) use guard::main as main_of_guard;
 pub(super) use launcher::detached as main_of_launcher;
+pub(super) use plan::Mode;
 use plan::RunPlan;
 pub(super) use witness::main as main_of_witness;
 
 /// Runs CMD under a lock. `arguments` are those of the whole command; the guard parses them again.
-/// If it `elects`, CMD runs whenever the lock can be acquired, until a signal ends that.
-pub(super) fn main(options: &RunOptions, servers: &ServerOptions, arguments: &[OsString], elects: bool) -> ExitCode {
-    let verb = if elects { "elect" } else { "run" };
-    let plan = match RunPlan::new(options, servers, elects) {
+pub(super) fn main(options: &RunOptions, servers: &ServerOptions, arguments: &[OsString], mode: Mode) -> ExitCode {
+    let verb = match mode {
+        Mode::Run => "run",
+        Mode::Elect => "elect",
+    };
+    let plan = match RunPlan::new(options, servers, mode) {
         Ok(plan) => plan,
         Err(error) => return usage_error(&format!("{error}; see distrilock {verb} --help")),
     };
@@ -106,7 +109,7 @@ pub(super) fn main(options: &RunOptions, servers: &ServerOptions, arguments: &[O
             "warning: at a cancel, the outer run with -o releases its lock before this command has stopped; remove -o",
         );
     }
-    let ended = if elects {
+    let ended = if mode == Mode::Elect {
         launcher::elect(arguments)
     } else if options.no_fork {
         return no_fork::main(&plan);

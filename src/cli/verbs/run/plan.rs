@@ -12,10 +12,18 @@ use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::{RunOptions, ServerOptions};
 use distrilock_client::{BootTime, Builder};
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// CMD runs once.
+    Run,
+    /// CMD runs whenever the lock can be acquired, until a signal ends that.
+    Elect,
+}
+
 pub(super) struct RunPlan<'a> {
     pub(super) options: &'a RunOptions,
     servers: &'a ServerOptions,
-    pub(super) elects: bool,
+    pub(super) mode: Mode,
     /// CMD and its arguments.
     pub(super) words: Vec<OsString>,
     /// The time that counts for `--once-per`: `--jitter`, a wait and a slow daemon move the start
@@ -26,15 +34,15 @@ pub(super) struct RunPlan<'a> {
 }
 
 impl<'a> RunPlan<'a> {
-    pub(super) fn new(options: &'a RunOptions, servers: &'a ServerOptions, elects: bool) -> Result<Self, UsageError> {
+    pub(super) fn new(options: &'a RunOptions, servers: &'a ServerOptions, mode: Mode) -> Result<Self, UsageError> {
         options.check()?;
-        if elects {
+        if mode == Mode::Elect {
             options.check_elect()?;
         }
         Ok(Self {
             options,
             servers,
-            elects,
+            mode,
             words: options.words()?,
             began: BootTime::now(),
             began_by_calendar: Timestamp::now(),
@@ -58,7 +66,7 @@ impl<'a> RunPlan<'a> {
         if self.options.ci && self.options.acquire.note.is_none() {
             plan.introduction.note = build_note();
         }
-        if self.elects {
+        if self.mode == Mode::Elect {
             plan.retry = Some(Duration::MAX);
         }
         plan
