@@ -5,8 +5,8 @@
 //! `listed` is a process's number in /proc, and its number *here* is the one in our own PID
 //! namespace, which kill(2) takes. They differ only if [`Numbering::depth`] is not 0; `proc_files`
 //! has an example. Our number cannot then be translated into that of /proc: [`is_ancestor`] and
-//! [`is_descendant`] return `None`, [`has_ended`] returns false, and [`ProcessHandle::from_pid`] finds
-//! only our ancestors.
+//! [`is_descendant`] return `None`, [`has_ended`] returns false, and [`ProcessHandle::from_pid`]
+//! finds only our ancestors.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;

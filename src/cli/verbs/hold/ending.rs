@@ -27,8 +27,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// `systemctl daemon-reexec`.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// The service manager does not say that the bound services have ended. `UnitHolder::run` then releases
-/// the lock all the same, and the next holder waits only for the stop time.
+/// The service manager does not say that the bound services have ended. `UnitHolder::run` then
+/// releases the lock all the same, and the next holder waits only for the stop time.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the services that are bound to this unit may still run; check with: systemctl list-dependencies --reverse {0}"

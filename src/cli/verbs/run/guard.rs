@@ -435,7 +435,8 @@ impl Guard<'_> {
 
     fn check_start_allowed(&self, received: ArrivedSignal) -> Result<(), NotStarted> {
         // The launcher's pipe does not carry a signal's sender. But HUP, USR1 and USR2 have no echo
-        // time only if the kernel has sent them (`EchoTime::from_signal`), as when the terminal is gone.
+        // time only if the kernel has sent them (`EchoTime::from_signal`), as when the terminal is
+        // gone.
         let by_kernel = received.echo_time == EchoTime::None;
         match received.signal {
             LAUNCHER_DIED if self.link.launcher_died() => Err(NotStarted::LauncherDied),

@@ -69,9 +69,9 @@ impl RunFiles {
     /// The end file's run is used even if it is outdated ([`Self::has_latest`]). So `ended` may be
     /// that of an earlier run, and callers go by its age.
     ///
-    /// Unlike `LatestRun::from_end_file`, this takes `began_ms` as it is stored, so a run looks younger if
-    /// `run_end::keep_latest_shown` has moved that time. This matters only for the record of an
-    /// older daemon, which lacks `ended_ms` or `by`.
+    /// Unlike `LatestRun::from_end_file`, this takes `began_ms` as it is stored, so a run looks
+    /// younger if `run_end::keep_latest_shown` has moved that time. This matters only for the
+    /// record of an older daemon, which lacks `ended_ms` or `by`.
     #[must_use]
     pub(crate) fn of_job(&self, job: JobKey, is_only_name: bool) -> JobRun<'_> {
         let run = &self.end_file;

@@ -1,7 +1,7 @@
-//! [`DetachedHold`]: what the detached holder (see [`super::holder`]) does from the grant to the release.
-//! It keeps the lock while the script's [`Work`] goes on, and stops the work if the lock is lost.
-//! Meanwhile it answers the script's later commands (`holder_socket`), and other commands on this
-//! host that want one of its names (`lock::script_holders`).
+//! [`DetachedHold`]: what the detached holder (see [`super::holder`]) does from the grant to the
+//! release. It keeps the lock while the script's [`Work`] goes on, and stops the work if the lock
+//! is lost. Meanwhile it answers the script's later commands (`holder_socket`), and other commands
+//! on this host that want one of its names (`lock::script_holders`).
 
 use std::convert::Infallible;
 use std::pin::pin;
