@@ -28,7 +28,7 @@ DEAD_AFTER_MS = 14_000
 ABILITIES = (
     "cancel close exit fence fork history job limit many names pool priority queue replace roles run sequence settings "
     "several shared slots spawn tasks token verify watch cycles detached pipeline changes pieces report select nest "
-    "once lead localtime"
+    "once lead localtime overdue"
 ).split()
 
 #: Every adapter seems to run under a `distrilock run` with this lock and this session.
@@ -84,12 +84,17 @@ class Client:
 
     def _read_errors(self) -> None:
         assert self.process.stderr
-        self._errors.extend(self.process.stderr)
+        for text in self.process.stderr:
+            self._errors.append(text)
+
+    def errors_so_far(self) -> str:
+        """The lines that the adapter has written to its standard error."""
+        return b"".join(self._errors).decode(errors="replace")
 
     def errors(self) -> str:
         """What the adapter has written to its standard error, once it has ended."""
         self._readers[1].join(1)
-        return b"".join(self._errors).decode(errors="replace")
+        return self.errors_so_far()
 
     def logged(self) -> str:
         """Ends the adapter, and returns all that its client has logged until its last answer."""

@@ -81,6 +81,9 @@ func (s *session) lose(c *claim, why LostError) {
 	}
 	c.lost = &why
 	c.cancel(c.lost)
+	if s.held[c] {
+		s.startStopTime(c)
+	}
 }
 
 // loseIfGone treats a refusal that denies the lock as its loss.

@@ -70,6 +70,9 @@ func (c *connection) with(act func(*session)) {
 	s.advance(now)
 	act(s)
 	s.tick()
+	if len(s.stopping) > 0 {
+		logOverdue(s.takeOverdue())
+	}
 	if len(s.requests.outbox) > 0 {
 		notify(c.wake)
 	}

@@ -20,6 +20,8 @@ type session struct {
 	held    map[*claim]bool // granted and not released, even if lost
 	watcher *watcher
 
+	stopping []stoppingClaim // in the order in which their stop times end
+
 	deadline  instant // counts from when the last answered request was sent
 	earliest  instant // no lock expires by its storage before this
 	pings     pingSchedule

@@ -18,7 +18,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 const CAN: &str = "cancel close exit fence job limit many names priority replace roles run sequence several shared \
                    slots spawn token verify watch history pool settings tasks cycles detached pipeline \
-                   changes pieces report select nest";
+                   changes pieces report select nest overdue";
 
 /// Carries out commands until the input ends. `take` gets each of them first, and says whether it
 /// was one for `more_abilities`, which the libraries of earlier releases lack.

@@ -4,5 +4,6 @@ mod clients;
 mod console;
 mod examples;
 mod rust_page;
+mod rust_server;
 mod shell;
 mod vectors;

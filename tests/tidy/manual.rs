@@ -15,7 +15,8 @@ const PROGRAMS: [(&str, usize, &str); 10] = [
     ("docs/clients/go.md", 4, "clients/go/module_test.go"),
     ("docs/clients/javascript.md", 4, "clients/js/test/package.test.ts"),
     ("docs/clients/python.md", 11, "clients/python/tests/test_examples.py"),
-    ("docs/clients/rust.md", 1, "tests/docs/rust_page.rs"),
+    // tests/docs/rust_server.rs runs the two for a server.
+    ("docs/clients/rust.md", 3, "tests/docs/rust_page.rs"),
     // clients/js/test/package.test.ts runs the three in JavaScript.
     ("docs/clients/services.md", 6, "clients/python/tests/applications/schedulers.py"),
     ("docs/guides/recipes.md", 1, "labs/recipes/master.cfg"),

@@ -6,6 +6,7 @@ import type { Link, LinkEvent } from "./link.js";
 import type { Session } from "./session.js";
 import { liveController } from "./signal.js";
 import { StopNotice } from "./stops.js";
+import { logOverdue } from "./usage.js";
 
 /** Timers stand still while the host sleeps, so the clock is read this often. */
 const WAKE_MS = 250;
@@ -58,6 +59,8 @@ export class Connection {
     }
     const now = this.#link.clock.now();
     session.advance(now);
+    // This comes first, since the act may be the late release of a program that was blocked.
+    const overdue = now >= session.nextOverdue ? session.takeOverdue() : undefined;
     act?.(session);
     session.tick();
     // The program's listeners may call back in, so they run when the session is at rest.
@@ -74,6 +77,7 @@ export class Connection {
     }
     this.#schedule(now);
     if (session.isOver) this.#link.close(session.owesBye ? BYE : undefined);
+    if (overdue) for (const { locks, lost } of overdue) logOverdue(locks, lost);
     return now;
   }
 
@@ -121,11 +125,11 @@ export class Connection {
   }
 
   #wake(): void {
-    const { nextTick } = this.session;
+    const { nextTick, nextOverdue } = this.session;
     if (nextTick === undefined) {
       this.#waker?.cancel();
       this.#waker = undefined;
-    } else if (this.#link.clock.now() >= nextTick) this.step();
+    } else if (this.#link.clock.now() >= Math.min(nextTick, nextOverdue)) this.step();
   }
 
   /** Acts, and keeps the process alive until the outcome is known. */

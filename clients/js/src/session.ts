@@ -58,6 +58,8 @@ export class Session {
   readonly #deferred = new Set<PendingAcquire>();
   /** No grant ends before this, so most steps need not look at each. */
   #earliest = Infinity;
+  /** Lost grants, one for each claim, in the order in which their stop times end. */
+  readonly #stopping: { grant: Grant; stopBy: number }[] = [];
   #nextPing = Infinity;
   #isPinging = false;
   #isLeaving = false;
@@ -219,7 +221,27 @@ export class Session {
   }
 
   #lose(grant: Grant, why: LostError): void {
-    for (const each of grant.lose(why)) this.losses.push(each);
+    const newlyLost = grant.lose(why);
+    if (newlyLost.length === 0) return;
+    for (const each of newlyLost) this.losses.push(each);
+    this.#stopping.push({ grant, stopBy: Math.max(this.#now + this.timing.stopWithin, this.#stoppedBy) });
+  }
+
+  /** When the next stop time of a lost grant ends. */
+  get nextOverdue(): number {
+    return this.#stopping[0]?.stopBy ?? Infinity;
+  }
+
+  /**
+   * Returns, once each, the lost grants that the program has kept beyond its stop time, and beyond
+   * the time that a revocation has promised.
+   */
+  takeOverdue(): Grant[] {
+    const running = this.#stopping.findIndex(({ stopBy }) => stopBy > this.#now);
+    const ended = this.#stopping.splice(0, running < 0 ? Infinity : running);
+    if (this.#isClosed) return [];
+    const isKept = ({ claim }: Grant) => [...claim.grants].some((each) => this.#held.has(each));
+    return ended.map(({ grant }) => grant).filter(isKept);
   }
 
   #loseAll(why: string, timeLeft = 0): void {

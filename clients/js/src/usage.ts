@@ -1,6 +1,6 @@
 // Checks for mistakes with which a call would end normally without doing what was meant.
 
-import type { BusyError } from "./errors.js";
+import type { BusyError, LostError } from "./errors.js";
 import { isObject } from "./message.js";
 import { isHolderGone } from "./wire.js";
 
@@ -31,6 +31,15 @@ export function warnAgain(text: string): void {
 /** Logs each distinct sentence about a run. A warning would not do: programs may throw those. */
 export function logJob(names: readonly string[], sentences: readonly string[]): void {
   for (const sentence of new Set(sentences)) console.warn(`distrilock: job ${names.join(",")}: ${sentence}`);
+}
+
+/** Logs a lost lock that is kept beyond its stop time. As in `logJob`, a warning would not do. */
+export function logOverdue(locks: readonly { name: string }[], lost: LostError | undefined): void {
+  const names = locks.map(({ name }) => name).join(",");
+  console.error(
+    `distrilock: error: the lock ${names} is lost and its stop time is over, so this program may be working beside ` +
+      `the next holder; stop the work when the lock's signal aborts, and then release the lock (${lost?.message})`,
+  );
 }
 
 /** Refuses the arguments of `run` in a call of `lock`, which would never do the work. */

@@ -55,7 +55,7 @@ interface Command extends LockOptions, Pick<library.OnceOptions, "per" | "zone" 
 const CAN =
   "cancel close exit fence job limit many names priority queue replace roles run sequence several shared slots " +
   "spawn tasks token verify watch history pool settings pipeline cycles detached changes pieces report select nest " +
-  "once lead localtime";
+  "overdue once lead localtime";
 
 let client: Client;
 let held: Lock;

@@ -67,6 +67,15 @@ test("the programs of the manual run alone and beside a holder, and the types ne
   }
 });
 
+test("the first example stops at a kick, in a step of an hour", async (t) => {
+  const { server, unix } = await daemon(t);
+  writeFileSync(join(cwd, "slow.mjs"), example("nightly.mjs").replace("sleep(100,", "sleep(3_600_000,"));
+  const program = node(t, server, ["slow.mjs"], cwd);
+  assert.match(await program.line(), /part 1/);
+  await output(join(PROGRAMS, "distrilock"), "--server", unix, "kick", "nightly", "--reason", "maintenance");
+  await assert.rejects(program.line(), /status 1: .*RevokedError.*maintenance/s);
+});
+
 test("a leader is kicked, and the next one takes over", async (t) => {
   const { a, server, unix } = await daemon(t);
   const first = node(t, server, ["leader.mjs"], cwd);

@@ -14,6 +14,7 @@ release fails after 5 s."""
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 import socket
@@ -25,7 +26,7 @@ import weakref
 from collections import deque
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, Callable, Deque, Dict, Optional, Tuple, TypeVar
+from typing import Any, Callable, Deque, Dict, List, Optional, Tuple, TypeVar
 
 from . import _descriptors, _io_thread, _poller, _stops, _threads
 from ._connect import DRAIN_MAX, Opened, streams
@@ -52,6 +53,8 @@ _WOULD_BLOCK = (BlockingIOError, InterruptedError, ssl.SSLWantReadError, ssl.SSL
 
 T = TypeVar("T")
 
+_logger = logging.getLogger("distrilock")
+
 #: The connections of this process.
 _open: "weakref.WeakValueDictionary[int, Connection]" = weakref.WeakValueDictionary()
 
@@ -61,6 +64,16 @@ _with_lock_delay: Dict[int, Connection] = {}
 
 class _Disowned(Exception):
     """The program has closed the descriptors of an idle connection."""
+
+
+def _log_overdue(grants: List[Grant]) -> None:
+    for grant in grants:
+        names = ",".join(lock.name for lock in grant.locks)
+        text = (
+            f"the lock {names} is lost and its stop time is over, so this program may be working beside the next "
+            f"holder; use check() or on_lost to stop the work, and then release the lock ({grant.lost})"
+        )
+        _logger.error("%s", text)
 
 
 class Connection:
@@ -324,14 +337,28 @@ class Connection:
                 return None
             why = self._poll(poller, math.inf)
         poller.unregister(self._stream_fd)
+        # This starts the stop times of the locks, so that none ends later than the connection.
+        self._check_stop_times()
         while left := self.session.stop_left(clock()):
             if self._is_retired:
                 return None
-            self.select(poller, min(left, WAIT_MAX))
+            self.select(poller, min(left, WAIT_MAX, self._check_stop_times()))
             self._work()
+        self._check_stop_times()
         if self.send_bye():
             self._drain(poller)
         return why
+
+    def _check_stop_times(self) -> float:
+        """Logs the lost locks whose stop time has ended. Returns the seconds to the next."""
+        session = self.session
+        if not session.just_lost and not session.stopping:
+            return math.inf
+        now = clock()
+        overdue = session.take_overdue(now)
+        if overdue:
+            _io_thread.call_outside(_log_overdue, overdue)
+        return session.stopping[0][0] - now if session.stopping else math.inf
 
     def _poll(self, poller: Poller, within: float) -> Optional[str]:
         """Runs one iteration of the I/O loop. Returns why the connection has ended, once it
@@ -347,6 +374,8 @@ class Connection:
         session.tick(clock())
         if session.ended:
             return ""
+        if session.just_lost or session.stopping:
+            within = min(within, self._check_stop_times())
         try:
             if session.outbox:
                 self._write()

@@ -14,9 +14,10 @@ import copy
 import enum
 import json
 import math
+from collections import deque
 from concurrent.futures import Future, InvalidStateError
 from functools import partial
-from typing import Any, Callable, Dict, List, Mapping, NamedTuple, Optional, TypeVar
+from typing import Any, Callable, Deque, Dict, List, Mapping, NamedTuple, Optional, Tuple, TypeVar
 
 from ._params import AcquireParams, ProtocolError, HeldLock, unsigned
 from ._errors import (
@@ -211,6 +212,10 @@ class Session:
         #: No held lock ends for the storage's silence before this, so until then nothing has to
         #: look at each of them. After a release it may be earlier than necessary.
         self._due = math.inf
+        #: Lost grants whose stop time `take_overdue` has yet to start.
+        self.just_lost: List[Grant] = []
+        #: The other lost grants, in the order in which their stop times end.
+        self.stopping: Deque[Tuple[float, Grant]] = deque()
         self._watched: Optional[ChangeBuffer] = None
         self._revoked: Optional[RevokedError] = None
         self.last_id = 1  # the hello
@@ -285,8 +290,22 @@ class Session:
         """Reports a loss, once."""
         if grant.lost and not grant.reported.is_set():
             grant.reported.set()
+            self.just_lost.append(grant)
             if grant.on_lost:
                 grant.on_lost(grant.lost)
+
+    def take_overdue(self, now: float) -> List[Grant]:
+        """Returns, once each, the lost grants that the program has kept beyond its stop time, and
+        beyond the time that a revocation has promised."""
+        stop_by = max(now + self.timing.stop_within, self._promised_until)
+        self.stopping.extend((stop_by, grant) for grant in self.just_lost)
+        self.just_lost.clear()
+        overdue = []
+        while self.stopping and self.stopping[0][0] <= now:
+            _, grant = self.stopping.popleft()
+            if grant in self.held and not self._is_closed:
+                overdue.append(grant)
+        return overdue
 
     def tick(self, now: float) -> None:
         """Sends the heartbeat that is due. An idle session needs none: it has nothing to lose."""
@@ -343,6 +362,9 @@ class Session:
         tickets, self._tickets = self._tickets, []
         for ticket in tickets:
             fail(ticket.future, ended)
+            if ticket.grant in self.just_lost:
+                # The program never got this grant, so it has no work to stop.
+                self.just_lost.remove(ticket.grant)
         if self._watched:
             self._watched.end(None if self._leaving else ended)
         self.outbox.clear()

@@ -30,7 +30,7 @@ Message = Dict[str, Any]
 
 CAN = "cancel close exit fence limit many priority queue replace run several shared slots spawn".split()
 CAN += "cycles detached history job names pipeline pool roles sequence settings tasks token verify watch".split()
-CAN += "changes lead localtime nest once pieces report select".split()
+CAN += "changes lead localtime nest once overdue pieces report select".split()
 
 
 class Cancelled(Exception):

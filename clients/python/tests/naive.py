@@ -20,7 +20,7 @@ def say(**message: object) -> None:
 def main() -> None:
     """Carries out commands, one after the other, and so no cancel."""
     can = "cancel close exit fence fork limit many priority queue replace run several shared slots spawn tasks token"
-    can += " cycles detached pipeline select report pieces changes nest once lead localtime"
+    can += " cycles detached pipeline select report pieces changes nest once lead localtime overdue"
     say(can=[*can.split(), "verify", "watch", "job", "names", "roles", "sequence", "pool", "settings", "history"])
     for line in sys.stdin:
         command = json.loads(line)

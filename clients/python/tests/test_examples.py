@@ -15,6 +15,7 @@ from typing import Iterator, NamedTuple, Optional, Union
 from unittest import mock
 
 from support import CLIENT, TIMEOUT, Daemon, eventually, examples
+from support import program as path_of
 
 import distrilock
 from distrilock import Change, Pool, filelock
@@ -37,7 +38,7 @@ class Case(NamedTuple):
 
 CASES = [
     Case("print(held)", "report", "report: held>$"),
-    Case("I hold the lock", "report", "^I hold the lock$"),
+    Case("writing page", "report", "page 9$"),
     Case("working on part", "nightly", "part 9$"),
     Case("killpg", "nightly", "^$"),
     Case("deploying", "deploy", "deploying to web2$"),
@@ -138,12 +139,30 @@ class ExamplesTest(unittest.TestCase):
                 self.prints(older, "^not begun: .*$")
             self.prints(newer, "deploying to web2$")
 
+    def test_the_first_examples_stop_at_a_kick(self) -> None:
+        """Each is kicked during its first step, which lasts until the loss, and takes no second."""
+        slow_steps = (
+            "import builtins, time\n"
+            "def print(*words):\n"
+            "    builtins.print(*words)\n"
+            "    while not held.lost: time.sleep(0.01)\n"
+        )
+        for page, lock in (PAGES[0], "report"), (PAGES[1], "nightly"), (PAGES[2], "nightly"):
+            with self.subTest(page), new_competitor() as competitor:
+                running = self.start(slow_steps + examples(page)[0], competitor)
+                assert running.stdout
+                self.assertRegex(running.stdout.readline(), " 0$")
+                kick = [path_of("distrilock"), "--server", competitor.server, "kick", lock, "--reason", "maintenance"]
+                subprocess.run(kick, check=True, capture_output=True)
+                self.assertEqual((running.wait(TIMEOUT), running.stdout.read()), (1, ""))
+                self.assertRegex(running.communicate()[1], "RevokedError.*maintenance")
+
     def test_time_limits_run_out(self) -> None:
         """The competitor never releases. The limits are shortened, so that this takes no minute."""
         with new_competitor() as competitor, competitor.lock("report", INDEX):
             program = example("FileLock").replace("timeout=10", "timeout=0.1")
             self.prints(self.start(program, competitor), "^somebody else is at it$")
-            program = example("I hold the lock").replace("wait=60", "wait=0.1")
+            program = example("writing page").replace("wait=60", "wait=0.1")
             catching = f"try: exec({program!r})\nexcept TimeoutError: print('too late')"
             self.prints(self.start(catching, competitor), "^too late$")
 

@@ -26,6 +26,7 @@
 //!   daemon gives the client up. The program then has [`stop_within`](Builder::stop_within) to stop
 //!   its work. If the connection breaks, only the daemon's [lock delay](Client::lock_delay) keeps
 //!   the lock closed for that long. A kick can [allow less time](KickOutcome::may_overlap).
+//!   The library stops nothing by itself: if that time ends first, it only logs an error.
 //! - Dropping the future of an acquire never leaves a lock behind.
 //! - A client never reconnects on its own: a new connection is a new session, and holds nothing.
 //!
@@ -43,6 +44,7 @@ mod encoding;
 mod error;
 mod functions;
 mod link;
+mod log;
 #[doc(hidden)]
 pub mod names;
 mod older_daemon;

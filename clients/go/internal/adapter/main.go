@@ -419,7 +419,7 @@ func main() {
 	say(answer{"can": append([]string{
 		"cancel", "close", "exit", "fence", "job", "limit", "many", "names", "priority", "queue", "replace", "roles",
 		"run", "sequence", "several", "shared", "slots", "spawn", "tasks", "token", "verify", "watch",
-		"history", "pool", "settings", "cycles", "detached", "changes", "pieces", "report", "select", "nest",
+		"history", "pool", "settings", "cycles", "detached", "changes", "pieces", "report", "select", "nest", "overdue",
 	}, newerAbilities...)})
 	a := adapter{entered: map[int]entered{}}
 	var turn sync.Mutex

@@ -424,7 +424,8 @@ impl Builder {
     ///
     /// The flag also marks the client as the command's in three other places of `acquire/mod.rs`:
     /// `replace` is sent even inside a run that holds the lock, the refusal of a limited wait for
-    /// such a lock stays a deadlock, and runs are recorded under resources too.
+    /// such a lock stays a deadlock, and runs are recorded under resources too. Nor does
+    /// the library log a lost lock that outlasts its stop time: the command has its own messages.
     #[doc(hidden)]
     pub fn without_wait_checks(mut self) -> Self {
         self.checks_waits = false;

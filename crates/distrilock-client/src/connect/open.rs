@@ -103,6 +103,9 @@ impl Builder {
         }
         retransmit_beyond(self.timing.silence_max, &connection);
         let shared = Arc::new(Shared::new(self.timing, Some(link), connection));
+        if !self.checks_waits {
+            shared.with(|session, _| session.ignore_overdue());
+        }
         let mut handle = self.new_handle(&shared);
         let mut driver = Box::pin(drive(Arc::clone(&shared), alarm));
 

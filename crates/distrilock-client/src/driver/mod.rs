@@ -13,6 +13,7 @@ use std::task::{Context, Poll, ready};
 
 use crate::error::DisconnectedError;
 use crate::link::LinkState;
+use crate::log::warn;
 use crate::time::alarm::Alarm;
 use crate::time::boottime::BootTime;
 use shared::Shared;
@@ -33,7 +34,37 @@ pub(crate) async fn drive(shared: Arc<Shared>, mut alarm: Alarm) {
     if let Err(why) = run(&shared, &mut alarm).await {
         shared.with(|session, _| session.end(&why));
     }
-    close_after_stop_time(&shared, &mut alarm).await;
+    let over = shared.with(|session, now| session.closes_at(now));
+    log_overdue_after_end(&shared, &mut alarm).await;
+    close_after_stop_time(&shared, &mut alarm, over).await;
+}
+
+/// Logs the lost locks whose stop time has ended, and returns when to do that again.
+fn log_overdue(shared: &Arc<Shared>) -> Option<BootTime> {
+    let (messages, next) = shared.with(|session, now| (session.take_overdue(now), session.next_overdue()));
+    for message in messages {
+        warn(&message);
+    }
+    next
+}
+
+/// Waits until the program has released each lost lock of an ended session, or its stop time is
+/// over, which is logged.
+async fn log_overdue_after_end(shared: &Arc<Shared>, alarm: &mut Alarm) {
+    loop {
+        let next = log_overdue(shared);
+        if next.is_none() || shared.with(|session, _| session.is_over()) {
+            return;
+        }
+        tokio::select! {
+            () = shared.wake.notified() => {}
+            fired = alarm.wait_until(next) => {
+                if fired.is_err() {
+                    return;
+                }
+            }
+        }
+    }
 }
 
 /// Closes the connection of an ended session once the program's time to stop is over. It does so
@@ -43,8 +74,7 @@ pub(crate) async fn drive(shared: Arc<Shared>, mut alarm: Alarm) {
 /// If the daemon has died, its keeper (the process in crates/distrilock-keeper) holds the locks
 /// until the client closes its end. That normally happens when the program releases its lost locks.
 /// This sets a limit for a program that never does.
-async fn close_after_stop_time(shared: &Arc<Shared>, alarm: &mut Alarm) {
-    let over = shared.with(|session, _| session.closes_at(BootTime::now()));
+async fn close_after_stop_time(shared: &Arc<Shared>, alarm: &mut Alarm, over: BootTime) {
     while shared.with(|session, _| session.is_waited_for()) {
         tokio::select! {
             () = shared.wake.notified() => {}
@@ -118,9 +148,13 @@ fn exchange(
         let times = shared.with(|session, now| {
             session.tick(now);
             mem::swap(requests, &mut session.outbox);
-            if session.ended().is_some() { None } else { Some((now, session.next_tick())) }
+            if session.ended().is_some() { None } else { Some((now, session.next_tick(), session.next_overdue())) }
         });
-        let Some((now, next_tick)) = times else { return Ok(Next::Stop) };
+        let Some((now, next_tick, next_overdue)) = times else { return Ok(Next::Stop) };
+        let next_overdue = match next_overdue {
+            Some(due) if now >= due => log_overdue(shared),
+            later => later,
+        };
         let next_timer = shared.fire_timers(now);
         let polled = shared.with_link(|link| {
             link.push(requests)?;
@@ -138,7 +172,9 @@ fn exchange(
             Poll::Ready(LinkState::Closed) => return Err(DisconnectedError::Closed),
             // A link that has delivered messages never returns `Pending` (see `poll_receive`),
             // so no message has changed these times.
-            Poll::Pending => return Ok(Next::SleepUntil(next_tick.into_iter().chain(next_timer).min())),
+            Poll::Pending => {
+                return Ok(Next::SleepUntil(next_tick.into_iter().chain(next_timer).chain(next_overdue).min()));
+            }
         }
     }
 }

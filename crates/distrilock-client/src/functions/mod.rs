@@ -6,15 +6,9 @@ pub(crate) mod lead;
 pub(crate) mod once;
 pub(crate) mod scheduled_job;
 
-use std::io::{self, Write};
-
 use crate::error::shown;
+use crate::log::warn;
 use distrilock_protocol::v1::OnceRun;
-
-/// Writes a line to standard error. Unlike `eprintln!`, it does not panic if that is closed.
-fn warn(text: &str) {
-    let _ = io::stderr().write_all(format!("distrilock: {text}\n").as_bytes());
-}
 
 /// Writes each distinct sentence about a run once.
 fn log(run: &OnceRun, sentences: &[String]) {

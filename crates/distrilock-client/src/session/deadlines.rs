@@ -67,7 +67,10 @@ impl ClientSession {
         self.next_expiry = None;
         for held in self.held.values() {
             match held.until() {
-                Some(until) if now >= until => held.lose(LostError::Unproven, until + self.timing.stop_within()),
+                Some(until) if now >= until => {
+                    held.lose(LostError::Unproven, until + self.timing.stop_within());
+                    self.stop_times.note_loss(now);
+                }
                 Some(until) if !held.is_lost() => {
                     let earliest = self.next_expiry.map_or(until, |due| due.min(until));
                     self.next_expiry = Some(earliest);

@@ -48,6 +48,7 @@ impl ClientSession {
         }
         self.ended = Some(why.clone());
         self.lose_all_grants(why);
+        self.stop_times.note_loss(self.now);
         self.fail_pending(why);
         self.names.clear();
         self.outbox.clear();
@@ -155,6 +156,29 @@ impl ClientSession {
             Some(revoked) => stopped_by.max(revoked.promised_until),
             None => stopped_by,
         }
+    }
+
+    /// Stops looking for lost grants that outlast their stop time.
+    pub(crate) fn ignore_overdue(&mut self) {
+        self.stop_times.turn_off();
+    }
+
+    /// When to call `take_overdue`.
+    pub(crate) fn next_overdue(&self) -> Option<BootTime> {
+        self.stop_times.next_scan()
+    }
+
+    /// Returns an error message for each lost grant whose stop time has ended since the last call.
+    pub(crate) fn take_overdue(&mut self, now: BootTime) -> Vec<String> {
+        // With bye, the program has said that its work is over.
+        if self.has_sent_bye {
+            self.ignore_overdue();
+        }
+        if self.next_overdue().is_none_or(|due| now < due) {
+            return Vec::new();
+        }
+        let stop_by = self.closes_at(now);
+        self.stop_times.scan(now, stop_by, &self.held)
     }
 
     /// The secret with which a new connection can end this session's lock delay. `None` unless the

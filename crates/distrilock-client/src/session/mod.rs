@@ -14,11 +14,13 @@
 //! | `receive.rs` | the daemon's replies and events |
 //! | `deadlines.rs` | heartbeats, and the loss of locks if they are not answered in time |
 //! | `ending.rs` | the end of the session, and when its connection is closed |
+//! | `overdue.rs` | lost locks that the program keeps beyond its stop time |
 
 mod deadlines;
 mod ending;
 mod held;
 mod locks;
+mod overdue;
 mod receive;
 #[cfg(test)]
 mod scripts;
@@ -44,6 +46,7 @@ use distrilock_protocol::name::LockName;
 use distrilock_protocol::v1::{ChangesWithDelays, KeyedTimingReply, Op, RequestObject};
 use held::HeldGrant;
 pub use held::Standing;
+use overdue::StopTimes;
 pub(crate) use token_mask::TokenMask;
 use watched::Watched;
 
@@ -196,6 +199,7 @@ pub(crate) struct ClientSession {
     /// The earliest storage deadline of any grant (see `deadlines.rs`). Until then, nothing has to
     /// scan the grants. After a release it may be earlier than necessary.
     next_expiry: Option<BootTime>,
+    stop_times: StopTimes,
     names: BTreeMap<LockName, NameState>,
     /// Lines to be sent.
     pub(crate) outbox: Vec<u8>,
@@ -236,6 +240,7 @@ impl ClientSession {
             pending: BTreeMap::new(),
             held: BTreeMap::new(),
             next_expiry: None,
+            stop_times: StopTimes::default(),
             names: BTreeMap::new(),
             outbox: Vec::new(),
             confirmed_at: now,

@@ -115,6 +115,7 @@ impl ClientSession {
     fn revoke(&mut self, now: BootTime, lost: LostError, after: Duration) {
         let stop_by = self.stop_by_now().min(now + after);
         self.held.values().for_each(|held| held.lose(lost.clone(), stop_by));
+        self.stop_times.note_loss(now);
         let previous = self.revoked.take();
         // Answer the first `revoke`. Without `stopping`, the daemon has to assume that the event
         // has not arrived, and keeps the locks closed for longer.
@@ -159,6 +160,7 @@ impl ClientSession {
                     // If its acquire was abandoned, another one may be waiting for the name.
                     self.effects.push(Effect::Freed);
                     held.lose(LostError::Told { lock: lock.clone(), reason }, stop_by);
+                    self.stop_times.note_loss(now);
                 }
                 Event::Suspect { valid_ms, .. } => {
                     // This counts from now, although the event may have been delayed. It cannot
@@ -341,6 +343,7 @@ impl ClientSession {
         };
         // The daemon denies the lock, so the holder has to learn of the loss, not only the caller.
         held.lose(told(lock, refused.message), self.stop_by_now());
+        self.stop_times.note_loss(self.now);
         let lost = self.lost(key);
         self.reply_to(to, Err(lost.into()));
     }
