@@ -15,6 +15,7 @@ from types import FrameType
 from typing import Any, Callable, DefaultDict, Dict, Iterator, List, Optional, Sequence, Set, Tuple
 
 from . import _config, _holders, _io_thread, _keywords, _stops, _usage
+from ._blocks import Begin, Block, Blocks, End, with_frame
 from ._names import lock_name
 from ._params import AcquireParams, Claim, HeldLock
 from ._connect import Attempt, Credentials, Opened, Path, Servers, connect, client_info, introductions, servers_of
@@ -274,6 +275,7 @@ class BaseHeld:
         self._connection = client._connection
         #: The frame whose `with` block releases it.
         self._block: Optional[FrameType] = None
+        self._blocks = Blocks()
         #: Whether it counts as released, and whether the release was passed to the I/O thread.
         self._released = self._release_posted = False
         #: The latest request about the stamp of each name. Only the connection's thread uses it.
@@ -401,12 +403,34 @@ class BaseHeld:
             text = f"the lock {', '.join(self.names)} was released, since nobody keeps it: use `with`, or keep it"
             _io_thread.call_outside(warnings.warn, text, RuntimeWarning, 3)
 
-    def _check_enterable(self) -> None:
-        """A `with` block after the release would run without the locks, and so would one in a fork."""
-        if self._released:
-            raise LostError(f"the lock {', '.join(self.names)} was released; call lock() again for each `with` block")
-        if self._connection.is_forked():
-            self.check()
+    def _begin_block(self, runner: int, is_task: bool) -> Begin:
+        """Admits a block of the thread or task with this id. It refuses one that would run beside
+        another block, after the release or in a fork."""
+        if not self._released:
+            if self._connection.is_forked():
+                self.check()
+            block = Block(with_frame(), runner)
+            begin = self._blocks.begin(block, is_task)
+            if begin is Begin.OUTERMOST:
+                self._block = block.frame
+            if begin is not Begin.REFUSED:
+                return begin
+        raise self._misuse("was released" if self._released else "is in use by another `with` block", is_task)
+
+    def _end_block(self, error: Optional[BaseException], is_task: bool) -> End:
+        """Ends a block, and raises LostError if it would succeed although another has released its
+        locks."""
+        end = self._blocks.end()
+        is_success = error is None or isinstance(error, SystemExit) and error.code in (None, 0)
+        if end is End.TOO_LATE and is_success:
+            raise self._misuse("was released by the end of another `with` block", is_task)
+        return end
+
+    def _misuse(self, state: str, is_task: bool) -> LostError:
+        form = "async with distrilock.aio.lock" if is_task else "with distrilock.lock"
+        names = ", ".join(f'"{name}"' for name in self.names)
+        advice = f"call lock() again for each `with` block, as in `{form}({names}):`"
+        return LostError(f"the lock {', '.join(self.names)} {state}; {advice}")
 
     def _may_be_cut_short(self) -> bool:
         """Whether the locks are lost, other than by a stop of the daemon that nobody has noticed."""

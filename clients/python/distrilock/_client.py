@@ -17,6 +17,7 @@ from . import _io_thread, _keywords, _nesting, _stops, _threads, _usage
 from ._pages import Pages
 from ._params import AcquireParams, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld, is_held_by_thread
+from ._blocks import Begin, End
 from ._call import Call
 from ._connect import Attempt, Opened, Servers
 from ._errors import LimitError, LostError, UnknownOpError
@@ -148,10 +149,22 @@ class Held(ReleasedByBlock, BaseHeld):
                 self._connection.result(future)
 
     def __enter__(self) -> Held:
-        self._check_enterable()
-        self._block = _nesting.with_frame()
-        self._block_thread = threading.get_ident()
+        thread = threading.get_ident()
+        if self._begin_block(thread, is_task=False) is Begin.OUTERMOST:
+            self._block_thread = thread
+        try:
+            self.check()
+        except LostError as lost:
+            # Python ends only a block that has begun, and the next holder waits for the release.
+            self.__exit__(type(lost), lost, None)
+            raise
         return self
+
+    def __exit__(
+        self, kind: Optional[Type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
+    ) -> None:
+        if self._end_block(error, is_task=False) is End.LAST:
+            super().__exit__(kind, error, trace)
 
 
 class Client(BaseClient):

@@ -1,17 +1,28 @@
 """Tells a function's own `sys.exit(0)` from that of a signal handler, which cuts the function short.
 
 Python calls a handler on top of the interrupted code, so the exit's traceback has the handler's
-frame. Its arguments identify it: the signal's number, and then the interrupted frame."""
+frame. Its arguments identify it: the signal's number, and then the interrupted frame. If it has
+discarded them, the frame below shows whether the program has called it."""
 
 from __future__ import annotations
 
 import inspect
 import signal
 import sys
-import traceback
 from functools import partial
-from types import CodeType, FrameType
+from types import CodeType, FrameType, TracebackType
 from typing import List, Optional, Set
+
+from ._callee import callee
+
+#: The functions under which event loops call their signal handlers, by module. All of asyncio's own
+#: loops pass through `run_forever`, and its `run` also serves those of other packages.
+_LOOPS = {
+    "asyncio.base_events": ("run_forever",),
+    "asyncio.runners": ("run",),
+    "uvloop.loop": ("run_forever", "run_until_complete"),
+    "gevent.hub": ("handle",),
+}
 
 
 class Exits:
@@ -32,21 +43,31 @@ class Exits:
         handlers = self._handlers | _handlers()
         # The function may have caught the handler's exit, cleaned up, and exited again.
         while isinstance(error, SystemExit) and error is not self._outer:
-            frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
-            if any(_handles_signal(frame, handlers) for frame in frames) or _interrupts_event_loop(frames):
+            entries = _entries(error.__traceback__)
+            is_from_handler = any(_handles_signal(*pair, handlers) for pair in zip([None, *entries], entries))
+            if is_from_handler or _interrupts_event_loop([each.tb_frame for each in entries]):
                 return False
             error = error.__context__
         return True
 
 
+def _entries(entry: Optional[TracebackType]) -> List[TracebackType]:
+    entries = []
+    while entry:
+        entries.append(entry)
+        entry = entry.tb_next
+    return entries
+
+
 def _interrupts_event_loop(frames: List[FrameType]) -> bool:
-    """Whether an exit has left `asyncio.run` from a callback, so that its coroutine has not finished.
+    """Whether an exit has left an event loop from a callback, so that its coroutine has not finished.
     The loop calls the handlers of `add_signal_handler` like that, without their usual arguments."""
-    asyncio = sys.modules.get("asyncio")
-    run = getattr(getattr(asyncio, "run", None), "__code__", None)
     is_in_loop = False
     for frame in frames:
-        if frame.f_code is run:
+        module = str(frame.f_globals.get("__name__"))
+        # Cython's frames have qualified names.
+        function = frame.f_code.co_name.rpartition(".")[2]
+        if function in _LOOPS.get(module, ()):
             is_in_loop = True
         elif frame.f_code.co_flags & inspect.CO_COROUTINE:
             is_in_loop = False
@@ -55,20 +76,23 @@ def _interrupts_event_loop(frames: List[FrameType]) -> bool:
 
 def _handlers() -> Set[CodeType]:
     """The code of the signal handlers that are set."""
-    codes = set()
-    for number in signal.valid_signals():
-        handler: object = signal.getsignal(number)
-        while isinstance(handler, partial):
-            handler = handler.func
-        if callable(handler):
-            function = handler if inspect.isroutine(handler) else handler.__call__
-            if code := getattr(function, "__code__", None):
-                codes.add(code)
-    return codes
+    codes = (_code_of(signal.getsignal(number)) for number in signal.valid_signals())
+    return {code for code in codes if code}
 
 
-def _handles_signal(frame: FrameType, handlers: Set[CodeType]) -> bool:
+def _code_of(function: object) -> Optional[CodeType]:
+    while isinstance(function, partial):
+        function = function.func
+    if isinstance(function, (staticmethod, classmethod)):
+        function = function.__func__
+    if not callable(function):
+        return None
+    return getattr(function if inspect.isroutine(function) else function.__call__, "__code__", None)
+
+
+def _handles_signal(below: Optional[TracebackType], entry: TracebackType, handlers: Set[CodeType]) -> bool:
     """Whether a frame is that of a call for a signal. A program may also call its handler itself."""
+    frame = entry.tb_frame
     code, variables = frame.f_code, frame.f_locals
     names = list(code.co_varnames[: code.co_argcount])
     arguments = [variables.get(name) for name in names]
@@ -84,7 +108,9 @@ def _handles_signal(frame: FrameType, handlers: Set[CodeType]) -> bool:
     if has_all_arguments and any(each is None for each in after_signal):
         return False
     # A handler may have deleted its arguments, or assigned to one.
-    return code in handlers and (not has_all_arguments or any(map(_is_signal, arguments)))
+    if code in handlers and (not has_all_arguments or any(map(_is_signal, arguments))):
+        return below is None or _code_of(callee(below)) is not code
+    return False
 
 
 def _is_signal(value: object) -> bool:

@@ -211,7 +211,6 @@ def _serve(held: Held, work: Callable[[Held], R]) -> R:
     # The election reports a loss, so the release need not warn of it.
     held._has_raised = True
     with held, as_current(held):
-        held.check()
         try:
             result = _usage.finished(work(held))
         except SystemExit:

@@ -21,6 +21,7 @@ from typing import Any, Callable, Iterator, List, Mapping, Optional, Tuple
 from ._params import AcquireParams, Claim, HeldLock, Wanted
 from . import _job, _threads
 from ._base import BaseClient, BaseHeld, held_by_thread, held_locks
+from ._blocks import caller, is_on_stack
 from ._errors import DeadlockError
 from ._job import OuterRun
 from ._pools import Pool, needs_one_of
@@ -54,25 +55,6 @@ def is_nested(params: AcquireParams, is_task: bool) -> bool:
     """Whether an enclosing `with` block or `distrilock run` may hold a conflicting lock."""
     around = [held for held in held_by_thread(params.names) if held._block and _is_stalled(held._block, is_task)]
     return any(_excludes(each, around) for each in params.wanted) or bool(_job.runs_holding(params.names))
-
-
-def with_frame() -> Optional[FrameType]:
-    """The frame whose `with` statement enters a lock; None if `__enter__` is called by name, as by
-    ExitStack. Such a frame may end first, and a reference to it would keep the lock alive."""
-    frame = caller()
-    if frame is None:
-        return None
-    code = frame.f_code
-    texts = [*code.co_names, *[each for each in code.co_consts if isinstance(each, str)]]
-    return None if "__enter__" in texts or "__aenter__" in texts else frame
-
-
-def caller() -> Optional[FrameType]:
-    """The innermost frame of the program, outside of this package."""
-    frame = inspect.currentframe()
-    while frame and frame.f_globals.get("__package__") == __package__:
-        frame = frame.f_back
-    return frame
 
 
 def detect_deadlock(client: BaseClient, ticket: PendingAcquire, is_task: bool) -> Steps:
@@ -191,7 +173,7 @@ def _is_stalled(block: Optional[FrameType], is_task: bool) -> bool:
     is_coroutine = block is not None and bool(block.f_code.co_flags & inspect.CO_COROUTINE)
     if is_coroutine and not is_task and running_loop() and not _threads.are_green():
         return True
-    return _is_on_stack(block)
+    return is_on_stack(block)
 
 
 def running_loop() -> object:
@@ -201,15 +183,6 @@ def running_loop() -> object:
         return get_running_loop and get_running_loop()
     except RuntimeError:
         return None
-
-
-def _is_on_stack(block: Optional[FrameType]) -> bool:
-    """Whether this call is inside of a block. A generator with a block may have been left, and
-    others may continue it."""
-    frame = inspect.currentframe()
-    while frame and frame is not block:
-        frame = frame.f_back
-    return frame is not None
 
 
 def _may_be_interrupted() -> bool:

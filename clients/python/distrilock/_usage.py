@@ -7,6 +7,8 @@ import sys
 import time
 import warnings
 from contextlib import asynccontextmanager, contextmanager
+from functools import partial
+from types import FunctionType, MethodType
 from typing import AsyncIterator, Iterator, List, Optional, Set, Type, TypeVar
 
 from . import _io_thread
@@ -137,6 +139,8 @@ class Unused:
 def _takes_one_argument(function: object) -> bool:
     if not callable(function):
         return False
+    if _has_borrowed_signature(function):
+        return True
     try:
         inspect.signature(function, follow_wrapped=False).bind(None)
     except TypeError:
@@ -144,3 +148,15 @@ def _takes_one_argument(function: object) -> bool:
     except ValueError:
         pass  # Some built-in functions have no signature.
     return True
+
+
+def _has_borrowed_signature(function: object) -> bool:
+    """Whether a decorator shows the parameters of another function, as those of wrapt do. It may
+    supply some of them itself."""
+    while isinstance(function, partial):
+        function = function.func
+    # A proxy deceives isinstance(), but not type().
+    if type(function) is MethodType:
+        function = function.__func__
+    is_proxy = hasattr(function, "__wrapped__") and type(function) is not FunctionType
+    return is_proxy or hasattr(function, "__signature__")

@@ -40,13 +40,10 @@ async def run(function: Callable[[], R], *lists: Unfinished) -> R:
     for unfinished in lists:
         unfinished.add(work)
         work.add_done_callback(unfinished.discard)
-    try:
-        await _until_done(work)
-    except asyncio.CancelledError as cancelled:
-        if work.cancel():
-            raise  # It has not begun, and now never will.
-        with suppress(asyncio.CancelledError):
-            await finish({work})
+    # Work that has not begun when its task is cancelled never will.
+    if cancelled := await _until_done(work, on_cancel=work.cancel):
+        if work.cancelled():
+            raise cancelled
         raise cancelled from work.exception()
     if work.cancelled():
         raise asyncio.CancelledError()
@@ -60,10 +57,7 @@ async def finish(unfinished: Unfinished) -> None:
     # Other threads change the set, so this reads a copy.
     while pending := [work for work in unfinished.copy() if not work.done()]:
         for work in pending:
-            try:
-                await _until_done(work)
-            except asyncio.CancelledError as error:
-                cancelled = error
+            cancelled = await _until_done(work) or cancelled
     if cancelled:
         raise cancelled
 
@@ -77,15 +71,17 @@ def call_after(unfinished: Unfinished, action: Callable[[], object]) -> None:
     action()
 
 
-async def _until_done(work: Future[Any]) -> None:
-    """Waits for the work. Cancelling this leaves the work alone."""
+async def _until_done(
+    work: Future[Any], on_cancel: Optional[Callable[[], object]] = None
+) -> Optional[asyncio.CancelledError]:
+    """Waits for the work even if the task is cancelled, and returns the latest cancellation."""
     try:
         loop = asyncio.get_running_loop()
     except RuntimeError:
         # When a loop is closed with blocks that have not ended, they end without it.
         if not work.cancel():
             concurrent.futures.wait([work])
-        return
+        return None
     waiter: asyncio.Future[None] = loop.create_future()
 
     def wake() -> None:
@@ -96,5 +92,16 @@ async def _until_done(work: Future[Any]) -> None:
         with suppress(RuntimeError):  # The loop is closed.
             loop.call_soon_threadsafe(wake)
 
+    # A callback cannot be removed, and anyio cancels a task again in each turn of the loop. So one
+    # callback serves all waiters.
     work.add_done_callback(on_done)
-    await waiter
+    cancelled = None
+    while not work.done():
+        try:
+            await waiter
+        except asyncio.CancelledError as error:
+            cancelled = error
+            waiter = loop.create_future()
+            if on_cancel:
+                on_cancel()
+    return cancelled

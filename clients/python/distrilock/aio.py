@@ -45,6 +45,7 @@ from . import _awaits, _futures, _holders, _io_thread, _keywords, _nesting, _sto
 from ._pages import Pages
 from ._params import AcquireParams, Claim, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld
+from ._blocks import Begin, End
 from ._call import Call, task_calls
 from ._client import takes_precedence
 from ._connect import Attempt, Servers
@@ -224,22 +225,28 @@ class Held(BaseHeld):
         return _holders.coroutine_may_wait(self._task.get_coro())
 
     async def __aenter__(self) -> Held:
-        self._check_enterable()
-        # Only tasks that share a client can be in a cycle.
-        if not self._client._is_dedicated:
-            held = [grant for grant in _enclosing.get() if not grant.reported.is_set()]
-            _enclosing.set((*held, self._grant))
-        self._task, self._block = asyncio.current_task(), _nesting.with_frame()
-        if sys.version_info >= (3, 11) and self._task:
-            self._cancelling = self._task.cancelling()
-        if self.lost:
-            # Not at once: a block that never waits would leave the cancellation to its end.
-            asyncio.get_running_loop().call_soon(_interrupt, self)
+        task = asyncio.current_task()
+        if self._begin_block(id(task), is_task=True) is Begin.OUTERMOST:
+            # Only tasks that share a client can be in a cycle.
+            if not self._client._is_dedicated:
+                held = [grant for grant in _enclosing.get() if not grant.reported.is_set()]
+                _enclosing.set((*held, self._grant))
+            self._task = task
+            if sys.version_info >= (3, 11) and task:
+                self._cancelling = task.cancelling()
+        try:
+            self.check()
+        except LostError as lost:
+            # Python ends only a block that has begun, and the next holder waits for the release.
+            await self.__aexit__(type(lost), lost, None)
+            raise
         return self
 
     async def __aexit__(
         self, kind: Optional[Type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
+        if self._end_block(error, is_task=True) is not End.LAST:
+            return
         task, self._task = self._task, None
         # Somebody else may have cancelled the task as well. Then it stays cancelled, as with
         # asyncio.timeout().
@@ -738,12 +745,10 @@ def lead(
 
     async def serve() -> R:
         nonlocal held
-        async with _locking(
-            {"server": server, **options}, wanted, None, fence, QueueOptions(priority), on_lost
-        ) as held:
-            # The election reports a loss, so the release need not warn of it.
-            held._has_raised = True
-            held.check()
+        held = await _locking({"server": server, **options}, wanted, None, fence, QueueOptions(priority), on_lost)
+        # The election reports a loss, so the release need not warn of it.
+        held._has_raised = True
+        async with held:
             try:
                 result = await _as_current(held, work)
             except SystemExit:

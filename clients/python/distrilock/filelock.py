@@ -31,6 +31,8 @@ PATH`: see `name_of_path`. The other differences from filelock 4 are:
   stays usable there, whereas filelock raises RuntimeError or makes a new singleton. So a child that
   acquires a lock which its parent holds waits for the parent, even inside the same `with` block.
 - An acquire that has to connect takes one or two milliseconds.
+- `FileLock` has no `pid`, `is_lock_held_by_us` or `break_lock()`, which filelock has for the marker
+  file of its soft fallback. Use `is_locked`, `distrilock who` and `distrilock kick`.
 - There is no `SoftFileLock`, `ReadWriteLock`, `AsyncFileLock` or `lock_descriptor`."""
 
 from __future__ import annotations
@@ -223,8 +225,19 @@ class Proxy:
 
     def __init__(self, lock: BaseFileLock) -> None:
         self.lock = lock
+        self._held = lock._state.held
 
     def __enter__(self) -> BaseFileLock:
+        held = self._held
+        if held and held._released:
+            raise LostError(f"{self.lock.lock_file} was released; call acquire() again for each `with` block")
+        if held:
+            try:
+                held.check()
+            except LostError as lost:
+                # Python ends only a block that has begun.
+                ReleasedByBlock.__exit__(self.lock, type(lost), lost, None)
+                raise
         return self.lock
 
     def __exit__(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 import signal
 import subprocess
@@ -13,6 +14,7 @@ import time
 import unittest
 import warnings
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import datetime, timedelta, timezone
 from functools import partial
 from typing import Any, Callable, Dict, List, Optional
@@ -75,6 +77,29 @@ class FunctionsTest(unittest.TestCase):
         with self.assertRaisesRegex(TypeError, "takes the held lock"):
             asyncio.run(aio.once("a", for_key="k").run(plain))
         self.assertTrue(distrilock.once("a", for_key="k").run(repr))
+
+    def test_a_decorator_may_supply_an_argument_of_the_work(self) -> None:
+        """It shows the signature of the function that it wraps, by an attribute or as a proxy."""
+
+        def migrate(held: distrilock.Held, database: str) -> None:
+            databases.append(database)
+
+        def wrapper(held: distrilock.Held) -> None:
+            migrate(held, "main")
+
+        class Proxy:
+            def __getattr__(self, name: str) -> object:
+                return migrate if name == "__wrapped__" else getattr(migrate, name)
+
+            def __call__(self, held: distrilock.Held) -> None:
+                migrate(held, "main")
+
+        databases: List[str] = []
+        vars(wrapper)["__signature__"] = inspect.signature(migrate)
+        works: List[Any] = [wrapper, partial(wrapper), Proxy()]
+        for index, work in enumerate(works):
+            distrilock.once("a", for_key=f"v{index}").run(work)
+        self.assertEqual(databases, ["main"] * 3)
 
     def test_a_decorated_function_locks_when_it_is_called(self) -> None:
         """Another holder does not hold up the definition. Each call has the lock, and frees it."""
@@ -239,6 +264,32 @@ class FunctionsTest(unittest.TestCase):
         self.assertEqual(self.counts("v2", leave), [True] * 4)
         self.assertEqual(self.counts("v3", partial(leave, signal.SIGUSR1, None)), [True] * 4)
 
+    def test_a_handler_without_its_arguments_is_judged_by_its_caller(self) -> None:
+        """One function ends the finished work, and handles a signal that interrupts it."""
+
+        class Service:
+            def stop(self, number: object = None, frame: object = None) -> None:
+                del number, frame
+                sys.exit(0)
+
+        service = Service()
+        stop = service.stop
+
+        def by_attribute() -> None:
+            service.stop(signal.SIGUSR1, frame=None)
+
+        def interrupted_in_the_arguments() -> None:
+            stop(signal.raise_signal(signal.SIGUSR1))  # type: ignore[func-returns-value]
+
+        def interrupted_in_the_other_branch() -> None:
+            (signal.raise_signal if service else stop)(signal.SIGUSR1)
+
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, stop))
+        self.assertEqual(self.counts("v1", stop), [True] * 4)
+        self.assertEqual(self.counts("v2", by_attribute), [True] * 4)
+        self.assertEqual(self.counts("v3", interrupted_in_the_arguments), [False] * 4)
+        self.assertEqual(self.counts("v4", interrupted_in_the_other_branch), [False] * 4)
+
     def test_an_exit_from_an_event_loops_handler_is_no_success(self) -> None:
         """A blocking function runs a loop of its own. Its coroutine's exit is the function's."""
 
@@ -250,13 +301,31 @@ class FunctionsTest(unittest.TestCase):
         async def whole() -> None:
             sys.exit(0)
 
-        def counts(work: Any) -> bool:
-            job = distrilock.once("a", for_key=work.__name__, success=True)
+        def until_complete(coroutine: Any) -> None:
+            with closing(asyncio.new_event_loop()) as loop:
+                task = loop.create_task(coroutine)
+                try:
+                    loop.run_until_complete(task)
+                finally:
+                    if task.cancel():
+                        loop.run_until_complete(asyncio.wait([task]))
+
+        def in_a_runner(coroutine: Any) -> None:
+            with vars(asyncio)["Runner"]() as runner:
+                runner.run(coroutine)
+
+        def counts(run: Any, work: Any) -> bool:
+            job = distrilock.once(run.__name__, for_key=work.__name__, success=True)
             with self.assertRaises(SystemExit):
-                job.run(lambda _: asyncio.run(work()))
+                job.run(lambda _: run(work()))
             return not job.run(repr)
 
-        self.assertEqual([counts(interrupted), counts(whole)], [False, True])
+        runs: List[Any] = [asyncio.run, until_complete]
+        if sys.version_info >= (3, 11):
+            runs.append(in_a_runner)
+        for run in runs:
+            with self.subTest(run.__name__):
+                self.assertEqual([counts(run, interrupted), counts(run, whole)], [False, True])
 
     def test_a_signal_between_two_last_steps_loses_none(self) -> None:
         """The handler raises just after a request has been sent, before anybody waits for it."""

@@ -7,6 +7,7 @@ import contextvars
 import subprocess
 import tempfile
 import threading
+import tracemalloc
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, List
@@ -32,6 +33,27 @@ class ThreadsTest(unittest.IsolatedAsyncioTestCase):
 
     def tearDown(self) -> None:
         self.may_end.set()
+
+    async def test_repeated_cancellations_take_no_memory(self) -> None:
+        """A cancel scope of anyio cancels its task again in each turn of the loop."""
+
+        async def request() -> None:
+            async with aio.lock("job", server=self.server) as held:
+                await held.to_thread(self.work)
+
+        asyncio.get_running_loop().set_debug(False)
+        task = asyncio.create_task(request())
+        await asyncio.to_thread(self.begun.wait, TIMEOUT)
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        for _ in range(2000):
+            task.cancel()
+            await asyncio.sleep(0)
+        grown, _ = tracemalloc.get_traced_memory()
+        self.may_end.set()
+        await asyncio.wait([task])
+        self.assertEqual((task.cancelled(), self.seen), (True, ["held"]))
+        self.assertLess(grown, 200_000)
 
     def work(self) -> None:
         """The witness: its last step is to ask whether a rival could have the lock."""

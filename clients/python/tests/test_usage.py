@@ -84,8 +84,6 @@ MISTAKES: List[Tuple[str, str]] = [
     ("aio.lock('a')", "Warning.*never awaited"),
     ("held = lock('a')\nfor _ in 1, 2:\n with held: pass", "LostError.*call lock"),
     ("async def main():\n held = await aio.lock('a')\n for _ in 1, 2:\n  async with held: pass", "LostError"),
-    ("with lock('a') as held:\n with held: pass\n assert not held.valid_for", "^$"),
-    ("async def main():\n async with aio.lock('a') as held:\n  async with held: pass", "^$"),
     (
         (
             "from concurrent.futures import ThreadPoolExecutor\n"
@@ -114,21 +112,6 @@ MISTAKES: List[Tuple[str, str]] = [
     ("from distrilock import Client\nClient(connect_timeout=float('inf')).close()", "^$"),
     ("from distrilock.filelock import FileLock\nwith FileLock('a', 10**400).acquire(10**400): pass", "^$"),
     ("held = lock('a'); held.release(); assert held.wait_lost(float('inf')) is None", "^$"),
-    (
-        (
-            "from concurrent.futures import ThreadPoolExecutor\n"
-            "def work(held):\n with held: pass\n"
-            "with lock('a') as held, ThreadPoolExecutor() as pool: pool.submit(work, held).result()"
-        ),
-        "^$",
-    ),
-    (
-        (
-            "async def work(held):\n async with held: pass\n"
-            "async def main():\n async with aio.lock('a') as held: await asyncio.create_task(work(held))"
-        ),
-        "^$",
-    ),
     ("lock(Wanted('a'), slots=4).release()", "Warning.*only to names that are strings"),
     ("lock('a', on_lost=threading.Event()).release()", "Warning.*takes the error"),
     ("lock('a', on_lost=threading.Event().set).release()", "Warning.*takes the error"),
