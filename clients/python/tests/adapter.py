@@ -355,8 +355,7 @@ def blocking() -> None:
             elif command["do"] == "look":
                 say(result=state(entered[command["id"]]))
             elif command["do"] == "leave":
-                with entered.pop(command["id"]):
-                    pass
+                entered.pop(command["id"]).release()
                 say(result="released")
             elif command["do"] == "release":
                 held.release()
