@@ -170,6 +170,8 @@ class BlocksTest(unittest.IsolatedAsyncioTestCase):
         self.assertFalse(self.is_locked(name))
         with self.assertRaisesRegex(LostError, r"call acquire\(\) again"), acquired:
             self.fail()
+        with lock.acquire():
+            self.assertTrue(self.is_locked(name))
 
 
 if __name__ == "__main__":
