@@ -1,5 +1,6 @@
 //! An administrator steps in: kick and drain, and what the commands of kicked sessions do.
 
+use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -510,6 +511,32 @@ fn a_kick_spares_the_next_holder_at_another_daemon() {
     assert_eq!((kick.code(), kick.out.matches("told session").count()), (0, 1), "{}{}", kick.out, kick.err);
     assert_eq!(ended_with(first), 74);
     next.says("held");
+    assert!(!next.err().contains("hangs"), "{}", next.err());
+}
+
+/// A server that does not answer holds the kick up, until the next job has begun at the last one,
+/// beside a holder that is meant.
+#[test]
+fn a_kick_spares_the_next_holder_beside_an_old_one() {
+    let place = Administered::over(None);
+    let other = Administered::over(Some(place.daemon.directory().to_owned()));
+    let there = holding(&other.socket, &["-N", "2", "x"]);
+    eventually("it has held for a second", || age_ms(&other, "x", "holders") > Some(1000));
+    let here = holding(&place.socket, &["-N", "2", "x"]);
+    let next =
+        Running::start(command(&other.socket, &["run", "-N", "2", "x", "sh", "-c", "echo held; exec sleep 1001"]));
+    waiter_for(&other, "x");
+
+    let folder = TempDir::new().unwrap();
+    let path = folder.path().join("socket");
+    let silent = UnixListener::bind(&path).unwrap();
+    let servers = format!("{},unix:{},{}", place.socket, path.display(), other.socket);
+    let mut kicking = Running::start(command(&servers, &["kick", "x", "--reason", "hangs"]));
+    next.says("held");
+    drop(silent);
+    let kick = kicking.end();
+    assert_eq!((kick.code(), kick.out.matches("told session").count()), (0, 2), "{}{}", kick.out, kick.err);
+    assert_eq!((ended_with(here), ended_with(there)), (74, 74));
     assert!(!next.err().contains("hangs"), "{}", next.err());
 }
 

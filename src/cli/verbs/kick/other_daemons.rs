@@ -13,8 +13,8 @@ use crate::cli::lock::connect::connect_beside;
 use crate::cli::lock::holders::{ASK_INTERVAL, SHOWN_WITHIN};
 use crate::cli::options::{KickOptions, ServerOptions};
 use crate::cli::text::output::print;
-use crate::explain::{Claimant, LockView};
-use distrilock_client::{Client, ModeWord, RequestError, Server, SessionInfo};
+use crate::explain::LockView;
+use distrilock_client::{Client, KickOutcome, ModeWord, RequestError, Server, SessionInfo};
 use distrilock_protocol::name::LockName;
 
 /// The search for all that held a lock when its kick began. Later holders are spared: they are the
@@ -25,7 +25,7 @@ pub(super) struct Sweep<'a> {
     began: Instant,
     /// The holders that have been told, each with its daemon's node.
     told: Vec<SessionInfo>,
-    /// The sessions at other daemons that cannot have been missed: they were told, or only waited.
+    /// The sessions at other daemons that cannot have been missed: they were told, or came later.
     accounted_for: Vec<SessionInfo>,
     /// The holders at other daemons that are known, and have not been told.
     untold: Vec<SessionInfo>,
@@ -34,16 +34,16 @@ pub(super) struct Sweep<'a> {
 impl<'a> Sweep<'a> {
     /// Call this before anybody is told. `lock` has the sessions that other daemons show.
     pub(super) fn begin(client: &'a Client, name: &'a LockName, lock: &LockView) -> Self {
-        let elsewhere = |sessions: &[Claimant]| -> Vec<SessionInfo> {
-            sessions.iter().filter(|it| it.node.is_some()).map(|it| it.info.clone()).collect()
-        };
-        let accounted_for = elsewhere(&lock.waiters);
-        Self { client, name, began: Instant::now(), told: Vec::new(), accounted_for, untold: elsewhere(&lock.holders) }
+        let untold = lock.holders.iter().filter(|it| it.node.is_some()).map(|it| it.info.clone()).collect();
+        Self { client, name, began: Instant::now(), told: Vec::new(), accounted_for: Vec::new(), untold }
     }
 
     /// Records that `daemon` has told its own holders, which `peeked` lists.
     pub(super) fn count_as_told(&mut self, daemon: &Client, peeked: &LockView) {
-        let told = own_holders(daemon, peeked);
+        self.add_told(daemon, own_holders(daemon, peeked));
+    }
+
+    fn add_told(&mut self, daemon: &Client, told: Vec<SessionInfo>) {
         self.told.extend_from_slice(&told);
         if self.is_complete() {
             self.untold.clear();
@@ -66,6 +66,11 @@ impl<'a> Sweep<'a> {
         holder.since_ms >= millis(self.began.elapsed())
     }
 
+    /// Two of the servers may be addresses of one daemon, whose holders are told already.
+    fn is_still_to_be_told(&self, holder: &SessionInfo) -> bool {
+        is_among(holder, &self.untold) || (self.was_there_first(holder) && !is_among(holder, &self.told))
+    }
+
     pub(super) fn has_found_nobody(&self) -> bool {
         self.told.is_empty() && self.untold.is_empty()
     }
@@ -85,25 +90,44 @@ impl<'a> Sweep<'a> {
             }
             let Some(peer) = connect_to_peer(self.client, server, servers).await else { continue };
             let Ok(peeked) = peek_here(&peer, self.name).await else { continue };
-            let mut found = own_holders(&peer, &peeked);
-            self.accounted_for.extend(peeked.waiters.iter().map(|waiter| as_shown_elsewhere(&peer, waiter)));
-            let is_shown = found.iter().any(|holder| is_among(holder, &self.untold));
-            // Two of the servers may be addresses of one daemon, whose holders are told already.
-            found.retain(|holder| self.was_there_first(holder) && !is_among(holder, &self.told));
-            if found.is_empty() && !is_shown {
+            let (meant, spared): (Vec<SessionInfo>, Vec<SessionInfo>) =
+                own_holders(&peer, &peeked).into_iter().partition(|holder| self.is_still_to_be_told(holder));
+            self.accounted_for.extend(spared);
+            if meant.is_empty() {
                 continue;
             }
-            match peer.kick_holders_with(self.name.as_str(), &options.reason, options.after).await {
-                Ok(kicked) if !kicked.told.sessions.is_empty() => {
-                    self.count_as_told(&peer, &peeked);
-                    print(&describe_holders(&peeked, &kicked))?;
-                }
-                // The peer does not let us kick, or its holders have just left. Or, with
-                // `--after 0`, it has ended a crash delay, and told nobody.
-                _ => {
-                    found.retain(|holder| !is_among(holder, &self.untold));
-                    self.untold.extend(found);
-                }
+            // If the list of holders is cut short, only a kick of the whole lock reaches them all.
+            if meant.len() == peeked.holders.len() || peeked.holder_count() > peeked.holders.len() {
+                let reply = peer.kick_holders_with(self.name.as_str(), &options.reason, options.after).await;
+                self.record_reply(&peer, &peeked, meant, reply)?;
+                continue;
+            }
+            for holder in meant {
+                let reply = peer.kick_with(&holder.session, &options.reason, options.after).await;
+                self.record_reply(&peer, &peeked, vec![holder], reply)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Records and prints what has come of asking `peer` to tell the `meant` holders of `peeked`.
+    fn record_reply(
+        &mut self,
+        peer: &Client,
+        peeked: &LockView,
+        mut meant: Vec<SessionInfo>,
+        reply: Result<KickOutcome, RequestError>,
+    ) -> Result<(), CommandError> {
+        match reply {
+            Ok(kicked) if !kicked.told.sessions.is_empty() => {
+                self.add_told(peer, meant);
+                print(&describe_holders(peeked, &kicked))?;
+            }
+            // The peer does not let us kick, or its holders have just left. Or, with `--after 0`,
+            // it has ended a crash delay, and told nobody.
+            _ => {
+                meant.retain(|holder| !is_among(holder, &self.untold));
+                self.untold.extend(meant);
             }
         }
         Ok(())
