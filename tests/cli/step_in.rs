@@ -379,6 +379,7 @@ fn a_kick_says_whether_it_ends_the_holder() {
         let (code, said) = place.says(&["kick", if by_session { session } else { &name }, "--reason", "hangs"]);
         assert!(code == 0 && said.starts_with(&format!("told session {session}\n")), "{said}");
         assert!(said.contains("its program (pid 4242 on db7) holds the lock itself"), "{said}");
+        assert!(said.contains("cannot end a program that uses a library"), "{said}");
     }
 }
 

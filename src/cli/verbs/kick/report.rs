@@ -9,7 +9,8 @@ use distrilock_client::{KickOutcome, SessionInfo};
 /// The daemon knows that a command has started the job, but not with which options.
 const ENDED_BY_COMMAND: &str = "is ended by distrilock, unless it was started with -F or --on-lost";
 
-const ONLY_TOLD: &str = "holds the lock itself, as with a library, so kick cannot end it";
+/// The daemon cannot tell a library from `lock --fd` or `hold`, which do end their work.
+const ONLY_TOLD: &str = "holds the lock itself, and kick cannot end a program that uses a library";
 
 const OTHERWISE: &str = "if it does not stop, end it yourself, or it works on beside the next holder";
 
