@@ -81,24 +81,47 @@ fn sigkill_does_not_wait_for_a_search_of_proc() {
     eventually("it is killed", || script.tree.find("sh stubborn").is_none());
 }
 
-/// Each search of /proc is slow, as on a busy host. A trap has the time to start a command in a
-/// group of its own, which is not asked to end.
-#[test]
-fn a_kick_spares_the_command_of_a_trap() {
+/// Builds `slow.so`, with which each search of /proc is slow, as on a busy host. It hangs for as
+/// long as the file `$HANGS` exists.
+fn build_slow_search(place: &Place) {
     const SLOW: &str = r#"#include <dirent.h>
         #include <fcntl.h>
+        #include <stdlib.h>
         #include <string.h>
         #include <unistd.h>
         DIR *opendir(const char *path) {
-            if (!strcmp(path, "/proc")) usleep(300000);
+            const char *hangs = getenv("HANGS");
+            if (!strcmp(path, "/proc")) do usleep(300000); while (hangs && !access(hangs, F_OK));
             int directory = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
             return directory < 0 ? NULL : fdopendir(directory);
         }"#;
-    let place = Place::new("sh");
     std::fs::write(place.folder.path().join("slow.c"), SLOW).unwrap();
     let built =
         Command::new("cc").args(["-shared", "-fPIC", "-o", "slow.so", "slow.c"]).current_dir(&place.folder).status();
     assert!(built.expect("there is a C compiler").success());
+}
+
+/// The search hangs until the job has had its signal. The job gets no second one when it ends.
+#[test]
+fn a_search_that_hangs_does_not_keep_the_job_working() {
+    let place = Place::new("sh");
+    build_slow_search(&place);
+    let job = "trap 'echo asked; rm -f hangs' TERM; setsid sleep 1001 & until wait; do :; done";
+    std::fs::write(place.folder.path().join("job"), job).unwrap();
+    let mut script = place.start("HANGS=$PWD/hangs LD_PRELOAD=$PWD/slow.so distrilock run --kill-after 15 x sh job");
+    script.tree.waits_for("sleep 1001");
+    place.create("hangs");
+    let _kick = place.kick();
+    let run = script.end();
+    assert_eq!((run.code(), run.out.as_str()), (74, "asked\n"));
+}
+
+/// During a slow search, a trap has the time to start a command in a group of its own, which is not
+/// asked to end.
+#[test]
+fn a_kick_spares_the_command_of_a_trap() {
+    let place = Place::new("sh");
+    build_slow_search(&place);
     let job = "trap 'timeout 50 sleep 1; echo cleaned up with $?; exit' TERM; sleep 1001 & wait";
     std::fs::write(place.folder.path().join("job"), job).unwrap();
     let mut script = place.start("LD_PRELOAD=$PWD/slow.so distrilock run --kill-after 15 x sh job");

@@ -2,9 +2,12 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io;
+use std::sync::mpsc;
+use std::time::Duration;
 
 use super::proc_files::{ListedProcess, Numbering, entry, listed_numbers, try_entry};
 use super::process_list::{ProcessHandle, sort_oldest_first};
+use crate::base::spawn;
 
 /// One reading of /proc. That takes seconds on a busy host, and processes come and go meanwhile. A
 /// process that cannot be read is missing with all below it, so a snapshot never proves that none
@@ -23,6 +26,21 @@ impl Snapshot {
             snapshot.add(listed, entry(listed));
         }
         snapshot
+    }
+
+    /// Like [`Self::take`], but calls `if_late` as soon as the reading has lasted for `limit`. If
+    /// there is no thread to spare for the reading, it calls that beforehand.
+    pub(crate) fn take_with_alarm(limit: Duration, if_late: impl FnOnce()) -> Self {
+        let (sender, receiver) = mpsc::channel::<Self>();
+        // A failure drops the sender, which ends both waits at once.
+        let _ = spawn::thread("snapshot", move || {
+            let _ = sender.send(Self::take());
+        });
+        if let Ok(snapshot) = receiver.recv_timeout(limit) {
+            return snapshot;
+        }
+        if_late();
+        receiver.recv().unwrap_or_else(|_| Self::take())
     }
 
     /// Like [`Self::take`], but fails if /proc cannot be read: that must not count as an end.

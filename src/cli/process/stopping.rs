@@ -3,7 +3,8 @@
 //!
 //! 1. **List.** A [`Snapshot`] shows the job's processes: some *roots*, and all below them that is
 //!    not *spared*. This comes before the first signal, which would cut children off from their
-//!    parents, and make a trap start commands that must not get it.
+//!    parents, and make a trap start commands that must not get it. But if the list takes
+//!    seconds, `run` signals CMD's process group without waiting for it.
 //! 2. **Ask.** Each gets the signal, parents first, so that a script begins no further step when
 //!    its present one dies. Many programs abandon their clean-up at a second signal, so one that
 //!    gets it in another way is left out ([`Delivery`]). SIGCONT follows, since a stopped process

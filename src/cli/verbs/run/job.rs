@@ -42,6 +42,10 @@ use crate::cli::process::signals::catch_child_ends;
 use crate::cli::process::snapshot::{Snapshot, descendants};
 use crate::cli::process::stopping::Stop;
 
+/// How long the search for the job's processes may put off the signal for CMD's group. The next job
+/// may start some seconds after a loss, however long the search takes.
+const LIST_TIME_MAX: Duration = Duration::from_secs(2);
+
 /// The job that the user's shell knows: the launcher, and the process group that it is in.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UserJob {
@@ -327,8 +331,14 @@ impl Job {
             return self.kill();
         }
         let reached = self.stopping(signal, kill_after);
+        let mut is_group_due = reached == Reached::Nobody;
         // List before the first signal: the commands that a trap starts must not get it too.
-        let mut snapshot = Snapshot::take();
+        let mut snapshot = Snapshot::take_with_alarm(LIST_TIME_MAX, || {
+            if is_group_due {
+                is_group_due = false;
+                self.signal(signal);
+            }
+        });
         snapshot.catch_up();
         let mut processes = snapshot.descendants(&[]);
         // A sweep may still follow a cancel, and our signal must not look like one.
@@ -336,7 +346,7 @@ impl Job {
             processes.retain(|process| !process.pid().is_some_and(|pid| witness.is(pid)));
         }
         self.known = Stop::new(processes);
-        if reached == Reached::Nobody {
+        if is_group_due {
             self.signal(signal);
         }
         let group = self.pid;
