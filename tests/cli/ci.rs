@@ -208,6 +208,31 @@ fn both_logs_name_the_agent_that_keeps_the_lock() {
     assert_eq!(next.end().code(), 0);
 }
 
+/// A cancel ends the script at once, and its step goes on to clean up. That needs the lock.
+#[test]
+fn a_cancelled_job_is_not_advised_to_release_early() {
+    let daemon = Daemon::start();
+    let mut job = Running::start(step(&daemon, r#"exec $D run --ci x -c 'sh -c "$JOB" & wait'"#));
+    job.says("ready");
+    job.signal(Signal::SIGTERM);
+    job.end();
+    eventually("the daemon knows", || ended(command(&daemon.tcp(), &["who", "x"])).out.contains("kept by"));
+    assert_stops_in_peace(&daemon, &job, "TERM");
+    assert!(!job.err().contains("add -o"), "{}", job.err());
+}
+
+/// The holder of a script's own lock outlives the script for a moment, which is worth no message.
+#[test]
+fn a_script_with_a_lock_of_its_own_ends_in_silence() {
+    let (daemon, directory) = (Daemon::start(), TempDir::new().unwrap());
+    for lock in ["exec 9>file; $D lock --fd 9 y", "$D lock --until-exit y"] {
+        let mut shell = step(&daemon, &format!("$D run --ci x -- bash -c '{lock} && echo locked; true'"));
+        shell.current_dir(directory.path());
+        let run = ended(shell);
+        assert_eq!((run.out.as_str(), run.err.as_str()), ("locked\n", ""), "{lock}");
+    }
+}
+
 /// Arguments, streams, statuses and the other options work as they do without --ci.
 #[test]
 fn the_run_is_otherwise_the_same() {

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use super::guarded_lock::GuardedLock;
 use crate::base::spawn;
 use crate::cli::options::RunOptions;
-use crate::cli::process::process_list::ProcessHandle;
+use crate::cli::process::process_list::{HOLDER_NAME, ProcessHandle};
 use crate::cli::process::snapshot::descendants;
 use crate::cli::text::{output, sessions};
 use distrilock_client::{BackgroundProcess, Client};
@@ -33,7 +33,12 @@ pub(super) struct BackgroundReports(JoinHandle<()>);
 
 /// Prints which processes keep the lock, unless they have all ended by now.
 pub(super) fn announce(lock: &GuardedLock, options: &RunOptions) {
-    if let Some(processes) = sessions::background_processes(&Reporter::new(lock, options).processes()) {
+    let left = descendants();
+    // The holder of a script's own `lock` ends a moment after the script's work.
+    if left.iter().all(|process| process.is_called(HOLDER_NAME)) {
+        return;
+    }
+    if let Some(processes) = sessions::background_processes(&Reporter::new(lock, options).describe(left)) {
         output::message(&output::escaped(&format!(
             "the command has ended, but the lock is kept by {processes}; to release it when the command ends, add -o"
         )));
@@ -79,16 +84,16 @@ impl Reporter {
         loop {
             sleep(pause).await;
             // Either the daemon is too old, or the session has ended, which the supervisor sees.
-            if self.client.show_background(self.processes()).await.is_err() {
+            if self.client.show_background(self.describe(descendants())).await.is_err() {
                 return;
             }
             pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 
-    fn processes(&self) -> Vec<BackgroundProcess> {
+    fn describe(&self, handles: Vec<ProcessHandle>) -> Vec<BackgroundProcess> {
         let mut processes = Vec::new();
-        for handle in descendants() {
+        for handle in handles {
             let Some(pid) = handle.pid() else { continue };
             let mut process = BackgroundProcess::default();
             process.pid = pid.as_raw().cast_unsigned();
