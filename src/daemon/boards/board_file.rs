@@ -512,6 +512,13 @@ mod tests {
         read_boards(&lock_dir.dir, None, now_ms(lock_dir.directory()), read).unwrap()
     }
 
+    /// Writes the board of a daemon that is gone. A dropped [`OwnBoard`] would not do: a child of
+    /// another test keeps a copy of its lock until it runs its program.
+    fn leave_board(lock_dir: &LockDirectory, number: usize, content: &[u8]) {
+        lock_dir.dir.create().unwrap();
+        fs::write(lock_dir.dir.path.join(format!("{BOARD_PREFIX}{number}")), text(HEAD, content)).unwrap();
+    }
+
     /// A board is read by others while its daemon lives and afterwards, and it is known which of
     /// both it is. Its own daemon does not read it.
     #[test]
@@ -570,10 +577,10 @@ mod tests {
         let count = || fs::read_dir(&lock_dir.dir.path).unwrap().count();
         let own = OwnBoard::create(&lock_dir).unwrap();
         own.write(b"a").unwrap();
-        for _ in 0..BOARDS_KEPT_MAX + 3 {
-            OwnBoard::create(&lock_dir).unwrap().write(b"a").unwrap();
+        for number in 1..=BOARDS_KEPT_MAX + 3 {
+            leave_board(&lock_dir, number, b"a");
         }
-        OwnBoard::create(&lock_dir).unwrap().write(b"{}").unwrap();
+        leave_board(&lock_dir, 0, b"{}");
         let mut read = ReadBoards::default();
         assert_eq!(read_now(&lock_dir, &mut read).len(), 1 + BOARDS_KEPT_MAX);
         assert_eq!(count(), 1 + BOARDS_KEPT_MAX);
@@ -616,8 +623,8 @@ mod tests {
         let lock_dir = lock_dir(directory.path());
         let content = vec![b'x'; BOARD_BYTES_MAX];
         let fit = BOARDS_BYTES_MAX / text(HEAD, &content).len();
-        for _ in 0..fit + 2 {
-            OwnBoard::create(&lock_dir).unwrap().write(&content).unwrap();
+        for number in 0..fit + 2 {
+            leave_board(&lock_dir, number, &content);
         }
         let mut read = ReadBoards::default();
         for _ in 0..3 {
