@@ -130,6 +130,7 @@ pub(crate) fn mistyped(report: &Report) {
         report.check(&format!("the history says: {ended}"), is_there, history());
     };
     guest::install();
+    directory_outside_the_unit(report);
     options("");
     sh("systemctl restart distrilock.socket distrilock.service");
     let holder = hold("nightly");
@@ -151,6 +152,23 @@ pub(crate) fn mistyped(report: &Report) {
     eventually("its board shows it", || guest::attempt(&format!("grep -qr weekly {DIRECTORY}/.distrilock")).0);
     sh("systemctl kill --kill-whom=main -s KILL distrilock.service");
     is_in_history("weekly", "its daemon died");
+}
+
+/// A lock directory that the unit shows read-only is refused, with a remedy that works.
+fn directory_outside_the_unit(report: &Report) {
+    sh(&format!("systemctl stop {SERVICE} && install -d -o distrilock -g distrilock /srv/locks"));
+    guest::configure("-d /srv/locks");
+    report.check("the start fails", !guest::attempt(&format!("systemctl start {SERVICE}")).0, "");
+    let journal = || sh("journalctl -b -q --no-pager -o cat");
+    let has_remedy = comes_true(|| journal().contains("add it to the unit's ReadWritePaths="));
+    report.check("the journal names ReadWritePaths=", has_remedy, "");
+
+    let drop_ins = format!("/etc/systemd/system/{SERVICE}.d");
+    sh(&format!("mkdir -p {drop_ins} && printf '[Service]\\nReadWritePaths=/srv/locks\\n' >{drop_ins}/locks.conf"));
+    sh(&format!("systemctl daemon-reload && systemctl restart {SERVICE}"));
+    let (has_run, said) = guest::attempt("distrilock run elsewhere test -e /srv/locks/elsewhere.lck");
+    report.check("with it, the lock's file is in that directory", has_run, said);
+    sh(&format!("systemctl stop {SERVICE}"));
 }
 
 /// The witness and the prober notice what they should.
