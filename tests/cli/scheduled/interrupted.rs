@@ -1,7 +1,10 @@
 //! A command that is asked to end, and exits with status 0, has not finished its work.
 
+use std::fs;
+
 use distrilock_testing::{Daemon, Running, command, eventually};
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use super::support::{listed, output};
 
@@ -58,4 +61,52 @@ fn other_runs_that_end_after_a_signal_still_count() {
         assert_eq!(output(&daemon, &format!("run {options} echo ran")), "");
     }
     assert_eq!(output(&daemon, "last-run --check"), "");
+}
+
+/// Starts a migration, stops its launcher, and returns it with the numbers of the launcher and CMD.
+fn start_with_stopped_launcher(daemon: &Daemon, name: &str) -> (Running, Pid, Pid) {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("pid");
+    let script = "trap 'exit 0' INT TERM; echo $$ >\"$0\"; while :; do sleep 0.05; done";
+    let words = ["run", "--once-for", "v42", "--join", name, "--", "sh", "-c", script, file.to_str().unwrap()];
+    let job = Running::start(command(&daemon.tcp(), &words));
+    job.tree.waits_for("sleep 0.05");
+    let cmd = Pid::from_raw(fs::read_to_string(file).unwrap().trim().parse().unwrap());
+    let parent = |pid| Pid::from_raw(status_field(pid, "PPid:").parse().unwrap());
+    let launcher = parent(parent(cmd));
+    kill(launcher, Signal::SIGSTOP).unwrap();
+    eventually("the launcher has stopped", || status_field(launcher, "State:").starts_with('T'));
+    (job, launcher, cmd)
+}
+
+fn status_field(pid: Pid, name: &str) -> String {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    status.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim().to_owned()
+}
+
+/// The launcher and CMD get a signal, and the guard learns of CMD's end first.
+#[test]
+fn a_signal_counts_even_if_the_launcher_passes_it_on_late() {
+    let daemon = Daemon::start();
+    for (name, signal) in [("a", Signal::SIGTERM), ("b", Signal::SIGINT)] {
+        let (mut job, launcher, cmd) = start_with_stopped_launcher(&daemon, name);
+        kill(launcher, signal).unwrap();
+        kill(cmd, signal).unwrap();
+        eventually("the guard has reaped CMD", || kill(cmd, None).is_err());
+        kill(launcher, Signal::SIGCONT).unwrap();
+        let ended = job.end();
+        assert!(ended.code() == 0 && ended.err.contains("counts as failed"), "{}", ended.err);
+        assert_eq!(output(&daemon, &format!("run --once-for v42 --join {name} echo ran")), "ran\n");
+    }
+}
+
+#[test]
+fn a_stopped_launcher_does_not_keep_a_success_from_counting() {
+    let daemon = Daemon::start();
+    let (mut job, launcher, cmd) = start_with_stopped_launcher(&daemon, "job");
+    kill(cmd, Signal::SIGTERM).unwrap();
+    eventually("the success is recorded", || listed(&daemon, "job")["attempt"]["status"] == 0);
+    kill(launcher, Signal::SIGCONT).unwrap();
+    assert_eq!(job.end().code(), 0);
+    assert_eq!(output(&daemon, "run --once-for v42 --join job echo ran"), "");
 }

@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::RawFd;
 use std::os::unix::fs::OpenOptionsExt;
+use std::pin::pin;
 
 use nix::errno::Errno;
 use nix::libc::O_NONBLOCK;
@@ -15,6 +16,7 @@ use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpgid, getppid};
 use tokio::io::unix::AsyncFd;
+use tokio::task::yield_now;
 
 use super::job::UserJob;
 use super::process_tree::is_request_of_outer_guard;
@@ -105,20 +107,67 @@ impl LauncherLink {
                     return Ok(ArrivedSignal { signal: received.signal, source, echo_time: EchoTime::from_signal(received) });
                 }
                 ready = self.passed_on.readable(), if !self.passed_on_ended.get() => {
-                    let mut byte = [0];
-                    match self.passed_on.get_ref().read(&mut byte) {
-                        // The launcher has ended; LAUNCHER_DIED reports it.
-                        Ok(0) => self.passed_on_ended.set(true),
-                        Ok(_) => {
-                            let (signal, echo_time) = EchoTime::from_byte(byte[0]).ok_or(Errno::EINVAL)?;
-                            return Ok(ArrivedSignal { signal, source: Source::Launcher, echo_time });
-                        }
-                        Err(error) if error.kind() == io::ErrorKind::WouldBlock => ready?.clear_ready(),
-                        Err(error) => return Err(error),
+                    match self.read_passed_on()? {
+                        Some(arrived) => return Ok(arrived),
+                        None => ready?.clear_ready(),
                     }
                 }
             }
         }
+    }
+
+    /// Takes the next signal from the launcher's pipe, if there is one.
+    fn read_passed_on(&self) -> io::Result<Option<ArrivedSignal>> {
+        let mut byte = [0];
+        match self.passed_on.get_ref().read(&mut byte) {
+            // The launcher has ended; LAUNCHER_DIED reports it.
+            Ok(0) => {
+                self.passed_on_ended.set(true);
+                Ok(None)
+            }
+            Ok(_) => {
+                let (signal, echo_time) = EchoTime::from_byte(byte[0]).ok_or(Errno::EINVAL)?;
+                Ok(Some(ArrivedSignal { signal, source: Source::Launcher, echo_time }))
+            }
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns one of `wanted` if it has been sent to the launcher or to us, and is still unread.
+    /// This takes a round trip to the launcher, unless that is dead or `give_up` ends first. All
+    /// signals are left for [`Self::next_signal`].
+    pub(super) async fn find_unread(
+        &self,
+        wanted: &[Signal],
+        give_up: impl Future<Output = ()>,
+    ) -> io::Result<Option<Signal>> {
+        // An answer that is there already is to an earlier question, and proves nothing.
+        let mut unread = Vec::from(self.put_back.take());
+        while let Some(arrived) = self.read_passed_on()? {
+            unread.push(arrived);
+        }
+        let mut found = unread.iter().map(|arrived| arrived.signal).find(|signal| wanted.contains(signal));
+        self.catch_up();
+        let mut give_up = pin!(give_up);
+        while found.is_none() && !self.launcher_died() {
+            let arrived = tokio::select! {
+                biased;
+                () = &mut give_up => break,
+                arrived = self.next_signal() => arrived?,
+            };
+            unread.push(arrived);
+            if arrived.is_caught_up() {
+                break;
+            }
+            if wanted.contains(&arrived.signal) {
+                found = Some(arrived.signal);
+            }
+            // A flood of other signals must not keep the runtime's timers from running.
+            yield_now().await;
+        }
+        self.put_back(unread);
+        Ok(found)
     }
 
     /// Makes [`Self::next_signal`] return these first. The guard leaves the supervisor the signals

@@ -95,10 +95,15 @@ impl DueRun {
         }
     }
 
+    /// Whether the run counts only if it succeeds.
+    pub(in crate::cli::verbs::run) fn needs_success(&self) -> bool {
+        self.steps.schedule.once == Once::PerSuccess
+    }
+
     /// Returns the status to record for a CMD that has exited with `status` after `signal` had
     /// asked it to end. The user is told if that is another one.
     pub(in crate::cli::verbs::run) fn status_after_interruption(&self, status: u8, signal: Signal) -> u8 {
-        if status != status::DONE || self.steps.schedule.once != Once::PerSuccess {
+        if status != status::DONE || !self.needs_success() {
             return status;
         }
         message(&escaped(&format!(
