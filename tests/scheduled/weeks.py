@@ -1,5 +1,5 @@
 """Plays generated weeks of one job, with the daily check at any hour (README.md). The property: each
-failure and each gap is told once or twice, and nothing else is."""
+failure and each gap is told, at most twice after it is over, and nothing else is."""
 
 from __future__ import annotations
 
@@ -30,6 +30,9 @@ FIRST_DAY_S = 1_803_859_200
 
 REPORTED_S = 25 * HOUR
 
+#: For how long after the first try a repeat may go on untold.
+REPAIR_S = DAY * 9 // 10
+
 #: How a job is scheduled, and how often cron starts it. `None` states the date as a key.
 SCHEDULES: list[tuple[str | int | None, int]] = [
     *((unit, UNITS[unit]) for unit in ("hour", "day", "day", "day", "week")),
@@ -57,6 +60,18 @@ class Trouble:
     #: When the next run began.
     until_s: float
     is_repaired: bool = False
+
+
+@dataclass
+class Overdue:
+    """A time in which a run repeats a failed one, and should have repaired it by now."""
+
+    from_s: float
+    #: When the repeat has succeeded, or else when the next run began.
+    until_s: float
+    #: From when the 25 hours of the repeated failure count.
+    dated_s: float
+    has_key: bool
 
 
 @dataclass
@@ -146,15 +161,34 @@ def play(stage: Stage, weeks: Weeks) -> tuple[list[tuple[Run, int]], list[Mail]]
     return runs, mails
 
 
+def what_follows(runs: list[tuple[Run, int]], index: int) -> tuple[float, bool]:
+    """Returns when the next run began, and whether it is for the same period or key."""
+    if index + 1 == len(runs):
+        return float("inf"), False
+    (run, number), (following, its_number) = runs[index : index + 2]
+    return following.at_s, following.named_key == run.named_key if run.named_key else its_number == number
+
+
+def overdue_repairs(runs: list[tuple[Run, int]]) -> list[Overdue]:
+    overdue = []
+    first_try_s = None
+    for index, (run, _) in enumerate(runs):
+        next_s, is_repeated = what_follows(runs, index)
+        if run.end is End.SUCCESS or not is_repeated:
+            first_try_s = None
+            continue
+        first_try_s = first_try_s or run.at_s
+        repeat, _ = runs[index + 1]
+        until_s = next_s + repeat.takes_s if repeat.end is End.SUCCESS else what_follows(runs, index + 1)[0]
+        dated_s = next_s if run.end is End.CUT_OFF else run.at_s + run.takes_s
+        overdue.append(Overdue(max(next_s, first_try_s + REPAIR_S), until_s, dated_s, bool(run.named_key)))
+    return overdue
+
+
 def troubles_of(runs: list[tuple[Run, int]]) -> list[Trouble]:
     troubles = []
-    for index, (run, number) in enumerate(runs):
-        next_s = float("inf")
-        is_repeated = False
-        if index + 1 < len(runs):
-            following, its_number = runs[index + 1]
-            next_s = following.at_s
-            is_repeated = following.named_key == run.named_key if run.named_key else its_number == number
+    for index, (run, _) in enumerate(runs):
+        next_s, is_repeated = what_follows(runs, index)
         if run.end is not End.SUCCESS:
             ended_s = run.at_s + run.takes_s
             dated_s = next_s if run.end is End.CUT_OFF else ended_s
@@ -173,7 +207,7 @@ def tells(mail: Mail, trouble: Trouble) -> bool:
     return is_recent and any(NOTICES[trouble.kind] in line for line in mail.lines)
 
 
-def fault_of(troubles: list[Trouble], mails: list[Mail]) -> str | None:
+def fault_of(troubles: list[Trouble], overdue: list[Overdue], mails: list[Mail]) -> str | None:
     unrepaired = [trouble for trouble in troubles if not trouble.is_repaired]
     for trouble in unrepaired:
         told_s = [mail.at_s for mail in mails if tells(mail, trouble)]
@@ -189,6 +223,12 @@ def fault_of(troubles: list[Trouble], mails: list[Mail]) -> str | None:
             return f"a check has the wrong status: {mail}"
         past = [each for each in unrepaired if each.until_s < mail.at_s < each.dated_s + REPORTED_S]
         allowed = [NOTICES[trouble.kind] for trouble in past] + list(STATES if is_in_trouble else ())
+        for repair in overdue:
+            is_recent = mail.at_s < repair.dated_s + REPORTED_S
+            if repair.from_s < mail.at_s < repair.until_s and (is_recent or repair.has_key):
+                if not mail.lines:
+                    return f"a check is silent although the tries have failed for a day: {mail}"
+                allowed.append(NOTICES[Kind.FAILURE])
         if not all(any(words in line for words in allowed) for line in mail.lines):
             return f"a check tells of what has not happened, is repaired or is old: {mail}"
     return None
@@ -213,7 +253,7 @@ def main() -> int:
             troubles = troubles_of(runs)
             seen.update("repaired failures" if each.is_repaired else f"{each.kind.value}s" for each in troubles)
             seen.update("mails" if mail.lines else "silent checks" for mail in mails)
-            if fault := fault_of(troubles, mails):
+            if fault := fault_of(troubles, overdue_repairs(runs), mails):
                 seen["failing"] += 1
                 print(f"FAILED: {fault}")
                 events: list[Run | Check] = [*(run for run, _ in runs), *(Check(mail.at_s) for mail in mails)]

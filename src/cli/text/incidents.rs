@@ -7,6 +7,8 @@ use distrilock_client::{JobFailure, JobGap};
 
 pub(crate) struct Incident {
     pub(crate) age_ms: u64,
+    /// Whether it is a failure for the period or key of the latest run.
+    pub(crate) is_repeated: bool,
     /// Not escaped.
     pub(crate) sentence: String,
 }
@@ -16,10 +18,11 @@ pub(crate) fn from_view(lock: &LockView) -> Vec<Incident> {
     let Some(schedule) = &lock.schedule else { return Vec::new() };
     let mut incidents = Vec::new();
     if let Some(failure) = &schedule.last_failure {
-        incidents.push(Incident { age_ms: failure.age_ms, sentence: describe_failure(failure) });
+        let is_repeated = failure.key.is_some() && failure.key == schedule.key;
+        incidents.push(Incident { age_ms: failure.age_ms, is_repeated, sentence: describe_failure(failure) });
     }
     if let Some(gap) = &schedule.last_gap {
-        incidents.push(Incident { age_ms: gap.age_ms, sentence: describe_gap(gap) });
+        incidents.push(Incident { age_ms: gap.age_ms, is_repeated: false, sentence: describe_gap(gap) });
     }
     incidents
 }

@@ -86,13 +86,15 @@ fn a_repair_leaves_nothing_to_report() {
 /// Each retry follows the last within the job's length, but together they have used up a period.
 #[test]
 fn retries_that_never_succeed_are_no_repair() {
-    let daemon = Daemon::start();
+    let [repaired, too_late] = [Daemon::start(), Daemon::start()];
     for hours in [24, 16, 8] {
-        record(&daemon, hours, Some(1));
+        record(&repaired, hours, Some(1));
+        record(&too_late, hours, Some(1));
     }
-    assert_eq!(listed(&daemon, "job")["schedule"]["last_failure"], Value::Null);
-    record(&daemon, 0, Some(0));
-    assert!(output(&daemon, "last-run --check").contains("with status 1"));
+    record(&repaired, 4, Some(0));
+    assert_eq!(listed(&repaired, "job")["schedule"]["last_failure"], Value::Null);
+    record(&too_late, 0, Some(0));
+    assert!(output(&too_late, "last-run --check").contains("with status 1"));
 }
 
 /// The run that replaces a record cannot start, and so reports only an end.
@@ -104,4 +106,58 @@ fn a_run_that_cannot_start_keeps_the_failure_before_it() {
     output(&daemon, "run --once-per 1d job true");
     let mail = output(&daemon, "last-run --check");
     assert!(mail.starts_with("job: an earlier run was killed or lost its host"), "{mail}");
+}
+
+/// Records failed tries that began so many hours ago, and then begins the next. Returns its
+/// session, and the request that ends it with a success.
+fn retry(daemon: &Daemon, described: &Value, failed_hours: &[u64]) -> (V1, Value) {
+    let step = json!({"op": "once", "lock": "job", "step": "begin", "age_ms": 0, "run": described});
+    let mut end = step.clone();
+    end["step"] = json!("end");
+    end["status"] = json!(0);
+    end["took_ms"] = json!(HOUR_MS);
+    for hours in failed_hours {
+        let mut host = V1::connect(&daemon.tcp());
+        host.acquire("job");
+        for mut request in [step.clone(), end.clone()] {
+            request["age_ms"] = json!(hours * HOUR_MS);
+            if request["step"] == "end" {
+                request["status"] = json!(1);
+            }
+            assert_eq!(host.request(request)["ok"], true);
+        }
+        host.release("job");
+    }
+    let mut host = V1::connect(&daemon.tcp());
+    host.acquire("job");
+    assert_eq!(host.request(step)["ok"], true);
+    (host, end)
+}
+
+/// The check comes during a retry. It is silent on the first day, and again after the repair.
+#[test]
+fn tries_that_fail_for_a_day_are_reported_until_one_succeeds() {
+    for described in [json!({"key": "v1", "success": true}), json!({"every_ms": 30 * 24 * HOUR_MS, "success": true})] {
+        for (failed_hours, is_reported) in [(&[20, 2][..], false), (&[24][..], true), (&[72, 48, 24][..], true)] {
+            let daemon = Daemon::start();
+            let (mut host, success) = retry(&daemon, &described, failed_hours);
+            let mail = output(&daemon, "last-run --check");
+            assert_eq!(mail.contains("ago with status 1"), is_reported, "{described} {failed_hours:?}: {mail}");
+            assert_eq!(metrics_beside(&daemon).contains("kind=\"failure\""), is_reported);
+            assert_eq!(host.request(success)["ok"], true);
+            host.release("job");
+            assert_eq!(output(&daemon, "last-run --check"), "");
+        }
+    }
+}
+
+/// The key of the run before has failed for good, and the repair of this one must not erase that.
+#[test]
+fn a_repair_keeps_the_failure_of_another_key() {
+    let daemon = Daemon::start();
+    assert_eq!(run(&daemon, "run --once-for v1 job false").code(), 1);
+    let (mut host, success) = retry(&daemon, &json!({"key": "v2", "success": true}), &[0]);
+    assert_eq!(host.request(success)["ok"], true);
+    host.release("job");
+    assert!(output(&daemon, "last-run --check").starts_with("job: an earlier run for v1 "));
 }

@@ -131,9 +131,16 @@ async fn examine(client: &Client, options: &LastRunOptions) -> Result<Vec<Findin
 
 /// A later run has ended these states, perhaps before any check could see them.
 fn about_incidents(job: &SurveyedJob) -> Vec<Finding> {
-    let recent = incidents::from_view(&job.lock).into_iter().filter(|incident| incident.age_ms < INCIDENT_REPORTED_MS);
     let name = shown(&job.lock.lock);
-    recent.map(|incident| Finding::new(Severity::Notice, &format!("{name}: {}", incident.sentence))).collect()
+    let mut findings = Vec::new();
+    for incident in incidents::from_view(&job.lock) {
+        // The daemon holds a repeated failure back at first, which uses up most of its hours.
+        let awaits_repair = incident.is_repeated && job.state == JobHealth::Running;
+        if incident.age_ms < INCIDENT_REPORTED_MS || awaits_repair {
+            findings.push(Finding::new(Severity::Notice, &format!("{name}: {}", incident.sentence)));
+        }
+    }
+    findings
 }
 
 fn about_job(job: &SurveyedJob) -> Finding {

@@ -9,8 +9,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::end_text::is_valid_host;
+use super::end_text::{RunEnd, is_valid_host};
 use distrilock_protocol::v1::{JobFailure, JobGap, OnceRun};
+
+/// For how long after the first try began a repeat may go on before the failure is shown: the nine
+/// tenths that a job with the length `1d` has. The next night's try is thus always beyond it.
+const REPAIR_TIME_MS: u64 = 24 * 3_600_000 / 10 * 9;
 
 /// Times are on the file system's clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,8 +24,12 @@ pub(super) struct Incidents {
     pub(super) failure: Option<Failure>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) gap: Option<Gap>,
-    /// If the latest run of a job without keys repeats failed ones, when the first of them began.
-    /// Its period is measured from there, or retries that never succeed would never leave it.
+    /// The failure that the latest run repeats. It is kept apart, so that a repair does not erase
+    /// an earlier `failure`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) repeated: Option<Failure>,
+    /// If the latest run repeats failed ones, when the first of them began. The period of a job
+    /// without keys is measured from there, or retries that never succeed would never leave it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) first_try_ms: Option<i64>,
     /// The stated key of the latest run, if that could not start. Such a run reports only its end,
@@ -30,7 +38,7 @@ pub(super) struct Incidents {
     pub(super) unstarted_key: Option<String>,
 }
 
-/// A failed run that was not repeated.
+/// A failed run that another has followed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Failure {
@@ -58,6 +66,19 @@ pub(super) struct Gap {
 impl Incidents {
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Returns the failure to show, given how the latest run has ended. This is decided when the
+    /// files are read, since nothing is written while a long repeat goes on.
+    pub(super) fn last_failure(&self, latest_end: Option<RunEnd>, now_ms: i64) -> Option<&Failure> {
+        let is_repaired = latest_end.is_some_and(|end| end.status == 0);
+        if !is_repaired
+            && let (Some(repeated), Some(first_try_ms)) = (&self.repeated, self.first_try_ms)
+            && now_ms >= first_try_ms.saturating_add_unsigned(REPAIR_TIME_MS)
+        {
+            return Some(repeated);
+        }
+        self.failure.as_ref()
     }
 }
 

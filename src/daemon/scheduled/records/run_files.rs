@@ -152,7 +152,8 @@ impl RunFiles {
         schedule.key = self.latest_key().map(str::to_owned);
         schedule.late_after_ms = stated.late_after_ms;
         schedule.never_late = stated.late_after_ms.is_none() && (stated.never_late || runs_once_per_key);
-        schedule.last_failure = self.keys.incidents.failure.as_ref().map(|failure| failure.shown(self.now_ms));
+        let failure = self.keys.incidents.last_failure(self.end_file().end, self.now_ms);
+        schedule.last_failure = failure.map(|failure| failure.shown(self.now_ms));
         schedule.last_gap = self.keys.incidents.gap.map(|gap| gap.shown(self.now_ms));
         if schedule == JobSchedule::default() { None } else { Some(schedule) }
     }

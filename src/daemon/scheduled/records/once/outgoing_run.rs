@@ -4,7 +4,7 @@
 //! | the outgoing run | what is kept |
 //! |---|---|
 //! | has failed or was cut off, and the new run is for another period or key | a failure |
-//! | the same, but the new run is for its period or key | nothing: the new run is its repair |
+//! | the same, but the new run is for its period or key | a failure, shown if the repair is slow |
 //! | began so long before the new one that the job was late | a gap, even before a repair |
 //!
 //! Each is dated by the moment from which the job's state has shown it. So the state and the
@@ -13,7 +13,7 @@
 use super::{NOT_STARTED, OnceCall};
 use crate::daemon::scheduled::records::incidents::{Failure, Gap, Incidents};
 use crate::daemon::scheduled::records::run_files::{RunFiles, Runner};
-use crate::due::{self, CLOCK_ERROR_MS, FOREVER_MS, Serves, Stamp};
+use crate::due::{self, CLOCK_ERROR_MS, FOREVER_MS, Stamp};
 use distrilock_protocol::v1::OnceStep;
 
 impl OnceCall {
@@ -21,6 +21,7 @@ impl OnceCall {
     pub(super) fn incidents(&self, files: &RunFiles, began_ms: i64, runner: Runner<'_>) -> Incidents {
         let mut incidents = files.keys.incidents.clone();
         if self.replaces_another_run(files, began_ms, runner) {
+            incidents.repeated = None;
             incidents.first_try_ms = None;
             incidents.unstarted_key = None;
             // Other programs record runs too, but only a scheduled job states a period.
@@ -58,10 +59,11 @@ impl OnceCall {
         }
         let Some(failure) = outgoing_failure(files) else { return };
         let first_try_ms = files.keys.incidents.first_try_ms.unwrap_or(files.end_file().true_began_ms());
-        if !self.repeats(&failure, files, began_ms.abs_diff(first_try_ms)) {
-            incidents.failure = Some(failure);
-        } else if let Serves::Time(_) = self.serves {
+        if self.repeats(&failure, files, began_ms.abs_diff(first_try_ms)) {
+            incidents.repeated = Some(failure);
             incidents.first_try_ms = Some(first_try_ms);
+        } else {
+            incidents.failure = Some(failure);
         }
     }
 
