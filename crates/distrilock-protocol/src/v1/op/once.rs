@@ -201,7 +201,8 @@ pub struct JobSchedule {
     /// may then be missing or out of date.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unreadable: Option<String>,
-    /// The last failed run that a run for another period or key has followed.
+    /// The last failed run that a run for another period or key has followed, or whose repair is
+    /// overdue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_failure: Option<JobFailure>,
     /// The last time that the job was late before a run began.
