@@ -95,7 +95,7 @@ fn build_slow_search(place: &Place) {
             int directory = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
             return directory < 0 ? NULL : fdopendir(directory);
         }"#;
-    std::fs::write(place.folder.path().join("slow.c"), SLOW).unwrap();
+    std::fs::write(place.folder.path().join("slow.c"), SLOW).expect("there is space");
     let built =
         Command::new("cc").args(["-shared", "-fPIC", "-o", "slow.so", "slow.c"]).current_dir(&place.folder).status();
     assert!(built.expect("there is a C compiler").success());

@@ -55,15 +55,16 @@ impl Job {
     fn start(place: &Place, shape: &'static Shape, line: &str) -> Self {
         let top = place.folder.path();
         let folder = top.join(shape.name);
-        fs::create_dir(&folder).unwrap();
-        fs::write(folder.join("work"), WORK).unwrap();
+        fs::create_dir(&folder).expect("each shape is started once");
+        fs::write(folder.join("work"), WORK).expect("there is space");
         // `elect` starts it again.
-        fs::write(folder.join("job"), format!("mkdir began || exec sleep 3003\n{}", shape.job)).unwrap();
+        fs::write(folder.join("job"), format!("mkdir began || exec sleep 3003\n{}", shape.job))
+            .expect("there is space");
         let start = format!("cd {}; PATH={}:$PATH NAME={}\n{line}", folder.display(), top.display(), shape.name);
         if shape.name != "terminal" {
             return Self { shape, folder, caller: Caller::Script(place.start(&start)) };
         }
-        fs::write(folder.join("start"), start).unwrap();
+        fs::write(folder.join("start"), start).expect("there is space");
         let mut keyboard = Keyboard::with_shell(&place.daemon.tcp());
         keyboard.press(&format!("sh {}/start\n", folder.display()));
         Self { shape, folder, caller: Caller::Person(keyboard) }
@@ -81,7 +82,7 @@ impl Job {
     }
 
     fn signal(&self, beginning: &str, signal: Signal) {
-        kill(self.running().tree.waits_for(beginning), signal).unwrap();
+        kill(self.running().tree.waits_for(beginning), signal).expect("it is ours");
     }
 
     fn read(&self, file: &str) -> String {

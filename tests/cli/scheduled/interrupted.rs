@@ -65,23 +65,24 @@ fn other_runs_that_end_after_a_signal_still_count() {
 
 /// Starts a migration, stops its launcher, and returns it with the numbers of the launcher and CMD.
 fn start_with_stopped_launcher(daemon: &Daemon, name: &str) -> (Running, Pid, Pid) {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("pid");
     let script = "trap 'exit 0' INT TERM; echo $$ >\"$0\"; while :; do sleep 0.05; done";
-    let words = ["run", "--once-for", "v42", "--join", name, "--", "sh", "-c", script, file.to_str().unwrap()];
+    let words =
+        ["run", "--once-for", "v42", "--join", name, "--", "sh", "-c", script, file.to_str().expect("it is UTF-8")];
     let job = Running::start(command(&daemon.tcp(), &words));
     job.tree.waits_for("sleep 0.05");
-    let cmd = Pid::from_raw(fs::read_to_string(file).unwrap().trim().parse().unwrap());
-    let parent = |pid| Pid::from_raw(status_field(pid, "PPid:").parse().unwrap());
+    let cmd = Pid::from_raw(fs::read_to_string(file).expect("CMD has written it").trim().parse().expect("a number"));
+    let parent = |pid| Pid::from_raw(status_field(pid, "PPid:").parse().expect("a number"));
     let launcher = parent(parent(cmd));
-    kill(launcher, Signal::SIGSTOP).unwrap();
+    kill(launcher, Signal::SIGSTOP).expect("it is ours");
     eventually("the launcher has stopped", || status_field(launcher, "State:").starts_with('T'));
     (job, launcher, cmd)
 }
 
 fn status_field(pid: Pid, name: &str) -> String {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    status.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim().to_owned()
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it lives");
+    status.lines().find_map(|line| line.strip_prefix(name)).expect("a known field").trim().to_owned()
 }
 
 /// The launcher and CMD get a signal, and the guard learns of CMD's end first.
