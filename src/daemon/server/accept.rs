@@ -110,6 +110,12 @@ impl Acceptor {
         let (accepted, peer, pool) = loop {
             match listening.accept().await {
                 Ok((accepted, peer)) => {
+                    // The connection that had the spare descriptor may have closed it just now, on
+                    // another thread. This one then has its low number, although there is no room.
+                    self.spare.refill();
+                    if self.spare.is_missing() {
+                        break (accepted, peer, DescriptorPool::Reserve);
+                    }
                     let (accepted, pool) = room_for(shared, accepted).await;
                     break (accepted, peer, pool);
                 }
@@ -213,6 +219,10 @@ impl Spare {
         let spare = Self { kept: Mutex::default(), transport };
         spare.refill();
         spare
+    }
+
+    fn is_missing(&self) -> bool {
+        self.transport == Transport::WebSocket && locked(&self.kept).is_none()
     }
 
     fn refill(&self) {
