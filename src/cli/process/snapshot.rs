@@ -28,19 +28,27 @@ impl Snapshot {
         snapshot
     }
 
-    /// Like [`Self::take`], but calls `if_late` as soon as the reading has lasted for `limit`. If
-    /// there is no thread to spare for the reading, it calls that beforehand.
-    pub(crate) fn take_with_alarm(limit: Duration, if_late: impl FnOnce()) -> Self {
-        let (sender, receiver) = mpsc::channel::<Self>();
+    /// Returns a snapshot that has caught up, and the descendants of this process in it.
+    fn take_with_descendants() -> (Self, Vec<ProcessHandle>) {
+        let mut snapshot = Self::take();
+        snapshot.catch_up();
+        let descendants = snapshot.descendants(&[]);
+        (snapshot, descendants)
+    }
+
+    /// Returns a snapshot and the descendants of this process, and calls `if_late` as soon as that
+    /// has lasted for `limit`. If there is no thread to spare for it, it calls that beforehand.
+    pub(crate) fn take_with_alarm(limit: Duration, if_late: impl FnOnce()) -> (Self, Vec<ProcessHandle>) {
+        let (sender, receiver) = mpsc::channel();
         // A failure drops the sender, which ends both waits at once.
         let _ = spawn::thread("snapshot", move || {
-            let _ = sender.send(Self::take());
+            let _ = sender.send(Self::take_with_descendants());
         });
-        if let Ok(snapshot) = receiver.recv_timeout(limit) {
-            return snapshot;
+        if let Ok(found) = receiver.recv_timeout(limit) {
+            return found;
         }
         if_late();
-        receiver.recv().unwrap_or_else(|_| Self::take())
+        receiver.recv().unwrap_or_else(|_| Self::take_with_descendants())
     }
 
     /// Like [`Self::take`], but fails if /proc cannot be read: that must not count as an end.

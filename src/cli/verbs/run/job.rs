@@ -333,14 +333,12 @@ impl Job {
         let reached = self.stopping(signal, kill_after);
         let mut is_group_due = reached == Reached::Nobody;
         // List before the first signal: the commands that a trap starts must not get it too.
-        let mut snapshot = Snapshot::take_with_alarm(LIST_TIME_MAX, || {
+        let (snapshot, mut processes) = Snapshot::take_with_alarm(LIST_TIME_MAX, || {
             if is_group_due {
                 is_group_due = false;
                 self.signal(signal);
             }
         });
-        snapshot.catch_up();
-        let mut processes = snapshot.descendants(&[]);
         // A sweep may still follow a cancel, and our signal must not look like one.
         if let Sweep::Watched(witness) = &self.sweep {
             processes.retain(|process| !process.pid().is_some_and(|pid| witness.is(pid)));
