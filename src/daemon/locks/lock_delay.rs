@@ -19,6 +19,20 @@ impl Locks {
         }
     }
 
+    /// Call this before a request can be granted. The keeper file is all that a loss of power leaves
+    /// of this daemon's holders, so the disk must have it first. This waits for one sync after the
+    /// start, and for one whenever a client needs a longer delay than all before it.
+    ///
+    /// A file server has the delay in the roster, and outlives this host.
+    #[inline]
+    pub(crate) fn await_saved_lock_delay(&self) {
+        if self.storage.lock_dir.network().is_none()
+            && let Some(keeper_file) = self.keeper_file.get()
+        {
+            keeper_file.await_saved();
+        }
+    }
+
     /// Makes other daemons wait until the moment `until` if this one is killed together with its
     /// keeper. Call it before telling a session that it keeps its locks that long.
     ///

@@ -105,7 +105,8 @@ pub(crate) enum Source<'a> {
 /// - `hand_over` handles a restart: `hand_over`, `take_over`.
 /// - `keeper_file` maintains the keeper file: `create_keeper_file`, `renew_keeper_file`,
 ///   `lacks_keeper_file`.
-/// - `lock_delay` sets how long others wait after a crash: `raise_lock_delay`, `promise_until`.
+/// - `lock_delay` sets how long others wait after a crash: `raise_lock_delay`,
+///   `await_saved_lock_delay`, `promise_until`.
 /// - `revocation` tells holders to stop: `revoke`, `revoke_by_rules`.
 /// - `replacing` implements `replace`: `replace_by`, `replace_older`, `keep_replaceable`,
 ///   `inherit`.

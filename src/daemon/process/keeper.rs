@@ -171,8 +171,8 @@ pub(super) fn prepare_directory(shared: &Shared) -> Option<Crashed> {
             tracing::warn!(
                 MESSAGE_ID = ids::LOCKS_WITHHELD,
                 DELAY_MS = delay.0,
-                "a daemon of this directory was killed together with its keeper: names that it may have held are not \
-                 granted for {} ms, until its holders have stopped",
+                "a daemon of this directory was killed together with its keeper, or its host lost power: names that \
+                 it may have held are not granted for {} ms, until its holders have stopped",
                 delay.0
             );
         }

@@ -53,6 +53,7 @@ impl Session {
             return None;
         }
         let fencing = if want.fence { Fencing::Fenced } else { Fencing::Unfenced };
+        self.shared.locks.await_saved_lock_delay();
         let locked = self.shared.locks.try_fast_grant(lock, fencing, self.id, &self.mailbox)?;
         self.held.insert(lock.clone());
         self.mailbox.facts.set_lock_count(self.held.len());

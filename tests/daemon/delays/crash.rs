@@ -214,6 +214,22 @@ fn a_successor_reads_what_it_can() {
     }
 }
 
+/// A standby takes over the volume of a host that has lost power. Its roster lacks the name, and the
+/// standby has been up for longer than the delay. Releases up to 0.8 may not have saved that they
+/// have granted anything.
+#[test]
+fn a_standby_waits_from_its_own_start() {
+    for unused in [false, true] {
+        let directory = TempDir::new().unwrap();
+        fs::create_dir(directory.path().join(".distrilock")).unwrap();
+        let record = json!({"delay_ms": 1500, "boot": "another", "in_roster": true, "unused": unused});
+        fs::write(directory.path().join(".distrilock/keeper-dead"), record.to_string()).unwrap();
+        let started = Instant::now();
+        let standby = Daemon::setup().directory(directory.path()).start();
+        is_granted_after(&mut waiter(&standby.tcp(), "job"), started, 1500);
+    }
+}
+
 /// A collector leaves the lock files of such a daemon until its holders have stopped: they tell its
 /// replacement which names to withhold.
 #[test]

@@ -1,5 +1,8 @@
 //! [`Crashed`]: decides from the keeper files whether daemons were killed together with their
 //! keepers, and how long their holders may still work. A daemon asks that when it starts.
+//!
+//! A host that loses power leaves the same files, whether it boots again or a standby takes over
+//! its volume. Nothing tells those two apart, since a standby may have the same host name.
 
 use std::fs::File;
 use std::io;
@@ -158,21 +161,19 @@ impl Crash {
         let is_local = lock_dir.network().is_none();
         let is_of_this_host = is_local || record.host == own.host;
 
+        // A local roster is not synced, so only the kernel that has cached it knows all its names.
+        // The note of the death keeps this, in case the volume returns to that kernel.
+        let is_of_this_boot = !own.boot.is_empty() && record.boot == own.boot;
+        if is_local && !is_of_this_boot {
+            record.in_roster = false;
+        }
+
         let died_by = date_death(&mut record, &found.file, &own.boot);
         let dead_for = clock::now().since(died_by);
         let delay = record.delay().saturating_sub(dead_for);
 
         let is_in_roster = record.in_roster && roster == RosterState::Complete;
-        let may_have_lost_power = is_local && record.boot != own.boot;
-        let unlisted_delay = if !is_in_roster {
-            delay
-        } else if may_have_lost_power && !record.unused {
-            // A local roster is not synced, so a loss of power may have cut it short. That would
-            // have been before this host's clock started, so the delay counts from the boot.
-            record.delay().saturating_sub(clock::now().since(Moment::BOOT))
-        } else {
-            Millis::ZERO
-        };
+        let unlisted_delay = if is_in_roster { Millis::ZERO } else { delay };
         Self { delay, unlisted_delay, is_of_this_host }
     }
 }
@@ -181,8 +182,8 @@ impl Crash {
 /// first found so during this boot. The wait for its clients counts from then. If that moment is
 /// now, it is noted in the file, so that later daemons do not start the wait over.
 ///
-/// A different boot ID in the record does not date the death: a container gets a new one while the
-/// host's clock goes on.
+/// A different boot ID in the record does not date the death: a standby may have been up for
+/// months, and a container can get a new ID while the host's clock goes on.
 fn date_death(record: &mut KeeperRecord, file: &File, own_boot: &str) -> Moment {
     if let Some(found) = &record.found
         && found.boot == own_boot
@@ -193,6 +194,11 @@ fn date_death(record: &mut KeeperRecord, file: &File, own_boot: &str) -> Moment 
     record.found = Some(BootMoment { boot: own_boot.to_owned(), at: clock::now() });
     // If this fails, the next daemon that starts waits longer.
     let _ = record.write(file);
+    if record.boot != own_boot {
+        // The dead daemon's kernel has to learn that the volume was elsewhere, even if this host
+        // loses power too.
+        let _ = file.sync_data();
+    }
     clock::now()
 }
 
@@ -222,6 +228,32 @@ mod tests {
         std::fs::hard_link(&original, lock_dir.dir.path.join("one-more")).unwrap();
         let crashed = Crashed::find(&lock_dir).unwrap();
         assert_eq!(crashed.unlisted_delay, Millis(CRASH_DELAY_UNKNOWN_MS));
+    }
+
+    /// The volume goes to a standby, and returns during the wait to the first host, which has not
+    /// booted again. Its cache of the roster is gone all the same.
+    #[test]
+    fn a_roster_that_was_under_another_kernel_is_never_trusted_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock_dir = LockDirectory::new(directory.path().into());
+        lock_dir.dir.create().unwrap();
+        let record_of = |boot: &str| KeeperRecord {
+            boot: boot.to_owned(),
+            delay_ms: CRASH_DELAY_MS_MAX,
+            in_roster: true,
+            ..KeeperRecord::default()
+        };
+        let name = format!("{KEEPER_PREFIX}dead");
+        let withholds_all_under = |boot: &str| {
+            let found = OtherKeeperFile::read(&lock_dir.dir, &name).unwrap();
+            Crash::new(&lock_dir, found, &record_of(boot), RosterState::Complete).unlisted_delay > Millis::ZERO
+        };
+        std::fs::write(lock_dir.dir.path.join(&name), record_of("first").to_line().unwrap()).unwrap();
+        assert_eq!(["first", "standby", "first", "first"].map(withholds_all_under), [false, true, true, true]);
+
+        // Two kernels that hide their boot IDs need not be the same.
+        std::fs::write(lock_dir.dir.path.join(&name), record_of("").to_line().unwrap()).unwrap();
+        assert!(withholds_all_under(""));
     }
 
     /// On a file server, only a daemon of the dead one's host may be its replacement, which holds

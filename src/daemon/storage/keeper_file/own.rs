@@ -26,14 +26,14 @@ pub(crate) struct KeeperFile {
     is_removed: AtomicBool,
     /// The longest duration for which any holder so far may work on after the daemon's death.
     delay_ms: AtomicU64,
+    /// The longest `delay_ms` whose write and sync have ended, even if they have failed.
+    saved_delay_ms: AtomicU64,
     /// The moment until which a holder has been promised its locks, or 0.
     promised_until_ms: AtomicU64,
     /// See [`KeeperRecord::settings`].
     settings: AtomicU64,
     /// See [`KeeperRecord::in_roster`].
     in_roster: AtomicBool,
-    /// See [`KeeperRecord::unused`].
-    unused: AtomicBool,
     /// The moment at which to repeat a write that has failed, or 0 if none has.
     retry_at_ms: AtomicU64,
 }
@@ -44,7 +44,6 @@ impl KeeperFile {
         Self {
             delay_ms: AtomicU64::new(delay.0),
             in_roster: AtomicBool::new(lock_dir.roster.shows_own_names()),
-            unused: AtomicBool::new(is_unused(lock_dir)),
             ..Self::default()
         }
     }
@@ -82,6 +81,25 @@ impl KeeperFile {
         }
     }
 
+    /// Returns once the disk has the file with the longest delay so far. That takes no call, except
+    /// just after the start or a rise of the delay. Like a full disk, a failure holds up no grant.
+    #[inline]
+    pub(crate) fn await_saved(&self) {
+        if self.is_delay_saved() {
+            return;
+        }
+        let guard = locked(&self.file);
+        // Another thread may have saved it while this one waited for the mutex.
+        if !self.is_delay_saved() {
+            self.save(guard.as_ref());
+        }
+    }
+
+    #[inline]
+    fn is_delay_saved(&self) -> bool {
+        self.saved_delay_ms.load(Ordering::Acquire) >= self.delay_ms.load(Ordering::Relaxed)
+    }
+
     /// Writes that this daemon honours a revision of the settings. A daemon that changes those
     /// reads the files of all others to learn when the change is in force, so this also repeats a
     /// failed write. It may wait for a file server.
@@ -109,11 +127,7 @@ impl KeeperFile {
         let in_roster = lock_dir.roster.shows_own_names();
         let has_roster_changed = self.in_roster.swap(in_roster, Ordering::Relaxed) != in_roster;
 
-        // If nothing was ever granted, nobody has to wait after a loss of power.
-        let unused = is_unused(lock_dir);
-        let has_use_changed = self.unused.swap(unused, Ordering::Relaxed) != unused;
-
-        if has_promise_changed || has_roster_changed || has_use_changed {
+        if has_promise_changed || has_roster_changed {
             self.write_and_sync();
         }
     }
@@ -135,8 +149,20 @@ impl KeeperFile {
     /// The sync is needed because clients on other hosts outlive a loss of power here. This may
     /// wait for the disk or a file server.
     pub(crate) fn write_and_sync(&self) {
-        self.write();
-        self.sync();
+        self.save(locked(&self.file).as_ref());
+    }
+
+    /// The caller holds the mutex of the file.
+    fn save(&self, owned: Option<&OwnedFile>) {
+        // This is read first, so that the record has at least this delay.
+        let delay_ms = self.delay_ms.load(Ordering::Relaxed);
+        if let Some(owned) = owned
+            && let Err(error) = self.save_into(&owned.file)
+        {
+            tracing::warn!("cannot write {}: {error}", owned.path.display());
+            self.schedule_retry();
+        }
+        self.saved_delay_ms.fetch_max(delay_ms, Ordering::Release);
     }
 
     fn write(&self) {
@@ -154,8 +180,8 @@ impl KeeperFile {
     /// Syncs on a thread of its own, so that a busy disk does not hold up sessions that are handed
     /// over.
     pub(crate) fn sync_soon(self: &Arc<Self>) {
-        if self.spawn(Self::sync).is_err() {
-            self.sync();
+        if self.spawn(Self::write_and_sync).is_err() {
+            self.write_and_sync();
         }
     }
 
@@ -165,25 +191,12 @@ impl KeeperFile {
         Ok(())
     }
 
-    /// On ext4, XFS and Btrfs, this also saves the name of a new file.
-    fn sync(&self) {
-        let guard = locked(&self.file);
-        let Some(owned) = &*guard else {
-            return;
-        };
-        if let Err(error) = owned.file.sync_all() {
-            tracing::warn!("cannot sync {}: {error}", owned.path.display());
-            self.schedule_retry();
-        }
-    }
-
     fn record(&self) -> KeeperRecord {
         let settings = self.settings.load(Ordering::Relaxed);
         let in_roster = self.in_roster.load(Ordering::Relaxed);
-        let unused = self.unused.load(Ordering::Relaxed);
         let promised = Moment(self.promised_until_ms.load(Ordering::Relaxed)).since(clock::now());
         let delay = Millis(self.delay_ms.load(Ordering::Relaxed)).max(promised);
-        KeeperRecord { settings, in_roster, unused, ..KeeperRecord::of_this_process(delay) }
+        KeeperRecord { settings, in_roster, ..KeeperRecord::of_this_process(delay) }
     }
 
     /// Checks that a daemon which starts after this one's crash would find the file that makes it
@@ -207,9 +220,12 @@ impl KeeperFile {
         Ok(())
     }
 
+    /// On ext4, XFS and Btrfs, this also saves the name of a new file.
     fn save_into(&self, file: &File) -> io::Result<()> {
-        self.record().write(file)?;
-        file.sync_all()
+        let written = self.record().write(file);
+        // Even a file without a record shows a crash, so it is synced in any case.
+        let synced = file.sync_all();
+        written.and(synced)
     }
 
     /// Deletes this daemon's file for good, so that its end does not look like a crash. A daemon
@@ -225,20 +241,12 @@ impl KeeperFile {
     }
 }
 
-/// After a loss of power, the next daemon cannot trust the local list of names, which is not
-/// synced. It holds back all names unless it knows that nothing was granted. A file server's list
-/// needs no such hint, so there this is false.
-fn is_unused(lock_dir: &LockDirectory) -> bool {
-    lock_dir.network().is_none() && !lock_dir.roster.has_granted.load(Ordering::SeqCst)
-}
-
 /// Others take a file that is unlocked and not empty for a crashed daemon's, so it is locked before
 /// it is written.
 fn create_locked_file(lock_dir: &LockDirectory, mut record: KeeperRecord) -> io::Result<OwnedFile> {
     let owned = OwnedFile::create(&lock_dir.dir, None, KEEPER_PREFIX, lock_dir.epoch())?;
-    // The caller knows these two only from the last round of the roster's thread.
+    // The caller knows this only from the last round of the roster's thread.
     record.in_roster = lock_dir.roster.shows_own_names();
-    record.unused = is_unused(lock_dir);
     if record.write(&owned.file).is_err() {
         // Even on a full disk the file can get a length. It is then not empty and has no record,
         // which makes the next daemon wait for a default delay.
@@ -284,19 +292,21 @@ mod tests {
         assert_eq!(confirmed(), 7);
     }
 
-    /// After a loss of power, the next daemon waits for no client if the file says `unused`.
+    /// The delay has risen, and its thread has not run yet. A grant does not get ahead of it.
     #[test]
-    fn the_file_says_unused_only_until_the_first_grant() {
+    fn a_grant_waits_for_a_longer_delay() {
         let directory = tempfile::tempdir().unwrap();
         let lock_dir = LockDirectory::new(directory.path().into());
-        let own = KeeperFile::new(&lock_dir, Millis::ZERO);
+        let own = KeeperFile::new(&lock_dir, Millis(10));
         own.create(&lock_dir).unwrap();
+        assert!(!own.is_delay_saved());
+        own.await_saved();
+        assert!(own.is_delay_saved());
+
+        own.delay_ms.store(27_000, Ordering::Relaxed);
+        own.await_saved();
         let name = lock_dir.dir.names(&[KEEPER_PREFIX]).unwrap().remove(0);
-        let says_unused = || OtherKeeperFile::read(&lock_dir.dir, &name).unwrap().content.unwrap().unused;
-        assert!(says_unused());
-        lock_dir.roster.has_granted.store(true, Ordering::SeqCst);
-        own.sync_with_roster(&lock_dir);
-        assert!(!says_unused());
+        assert_eq!(OtherKeeperFile::read(&lock_dir.dir, &name).unwrap().content.unwrap().delay(), Millis(27_000));
     }
 
     /// The file is replaced, as after a broken lease. The old one is gone at once, so the new one

@@ -38,8 +38,6 @@ pub(crate) struct KeeperRecord {
     pub(super) boot: String,
     /// The roster has the names that the daemon has in use.
     pub(in crate::daemon::storage) in_roster: bool,
-    /// The daemon has granted nothing yet.
-    pub(super) unused: bool,
     /// The first locks that the keeper of a dead daemon keeps.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(in crate::daemon::storage) locks: Vec<String>,
@@ -75,7 +73,7 @@ impl From<BootMoment> for (String, u64) {
 
 impl KeeperRecord {
     /// The host name and the boot ID let a daemon that finds the record judge whether it replaces
-    /// this one, and whether the power may have failed since.
+    /// this one, and whether writes that were not synced may have been lost since.
     pub(in crate::daemon::storage) fn of_this_process(delay: Millis) -> Self {
         let boot = boot_id().unwrap_or_default();
         let pid = Some(std::process::id());

@@ -36,11 +36,10 @@ pub(in crate::daemon::storage) fn list_unwritten(lock_dir: &LockDirectory, name:
     let position = own.names.add(Key::from_name(name));
     file.listing = Some(Listing::new(position, &roster.sweeper));
 
-    // The background thread has work to do: it saves on the disk that this daemon has granted
-    // something, and starts the counter by which others see that this host reaches the server.
-    let is_first_grant = !roster.has_granted.swap(true, Ordering::SeqCst);
+    // The background thread starts the counter by which others see that this host reaches the
+    // server.
     let lacks_heartbeat = own.record.is_remote && own.record.heartbeat == 0;
-    if is_first_grant || lacks_heartbeat {
+    if lacks_heartbeat {
         roster.sweeper.wake();
     }
 }

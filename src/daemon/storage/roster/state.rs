@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::listing::Sweeper;
@@ -23,8 +23,6 @@ pub(in crate::daemon::storage) struct Roster {
     pub(super) open: RwLock<Option<OpenTable>>,
     pub(super) own: Mutex<Registration>,
     pub(super) sweeper: Arc<Sweeper>,
-    /// This process has listed a name.
-    pub(in crate::daemon::storage) has_granted: AtomicBool,
     /// The longest duration for which this daemon waits for the holders of a dead one. It is 0
     /// while the roster is not used.
     pub(super) delay_max_ms: AtomicU64,
