@@ -23,6 +23,8 @@ pub(super) fn write(dir: &DaemonDir, authorities: &[AuthorityInUse]) -> io::Resu
         // The daemons of other users have to open it, whatever our umask.
         if let Some(mode) = opened.mode_if_new {
             opened.file.set_mode(mode);
+            opened.file.sync_all()?;
+            dir.sync_names(None)?;
         }
     }
     Ok(())

@@ -22,9 +22,7 @@ use serde::de::DeserializeOwned;
 use crate::base::checksum::{checked_line, number_of};
 use crate::base::clock;
 use crate::daemon::storage::daemon_dir::framed_text;
-use crate::daemon::storage::daemon_dir::{
-    DaemonDir, OpenedFile, SETTINGS, SETTINGS_NOTE, SharedFile, is_one_of, poll, sync_directory,
-};
+use crate::daemon::storage::daemon_dir::{DaemonDir, OpenedFile, SETTINGS, SETTINGS_NOTE, SharedFile, is_one_of, poll};
 use crate::daemon::storage::ranges::ALL;
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_LOCK_WAIT_MS};
 use distrilock_engine::Mode;
@@ -309,7 +307,7 @@ impl<'a> SettingsFiles<'a> {
         if let Some(mode) = mode_if_new {
             // A daemon that cannot read the settings grants nothing, so the mode ignores the umask.
             file.set_mode(mode);
-            sync_directory(&self.dir.path)?;
+            self.dir.sync_names(None)?;
         }
         Ok(file)
     }

@@ -21,9 +21,7 @@ use crate::base::timeout_scale::stretched_ms;
 use crate::daemon::storage::daemon_dir::framed_text::{content_of, json_of, json_text};
 use crate::daemon::storage::daemon_dir::name_file::{NameFile, NameFileKind};
 use crate::daemon::storage::daemon_dir::retention::Relevance;
-use crate::daemon::storage::daemon_dir::{
-    self, ARRIVALS, DaemonDir, SharedFile, if_exists, poll, reread, sync_directory,
-};
+use crate::daemon::storage::daemon_dir::{self, ARRIVALS, DaemonDir, SharedFile, if_exists, poll, reread};
 use crate::daemon::storage::lock_directory::LockDirectory;
 use crate::daemon::storage::ranges::ByteRange;
 use crate::limits::{ARRIVAL_PAGES, RECORD_WAIT_MS_MAX, STAMPS_MAX};
@@ -144,7 +142,6 @@ fn lock_to_write(file: &SharedFile, record: u64) -> io::Result<bool> {
 
 /// The record of a name's sequence number, locked for writing.
 pub(crate) struct SequenceFile<'a> {
-    lock_dir: &'a LockDirectory,
     named: NameFile<'a>,
     file: SharedFile,
     /// The file's content when it was locked.
@@ -171,7 +168,7 @@ impl<'a> SequenceFile<'a> {
         }
         // The record is read only under the lock, so that it cannot change before it is written.
         let bytes = SEQUENCES.read(&file).map_err(failed(Operation::Read, &path))?;
-        Ok(Self { lock_dir, named, file, bytes })
+        Ok(Self { named, file, bytes })
     }
 
     /// Returns the number that the record had when it was locked.
@@ -192,22 +189,16 @@ impl<'a> SequenceFile<'a> {
 
     fn write_durably(&self, text: &[u8]) -> io::Result<()> {
         debug_assert_eq!(text.len(), SEQUENCE_BYTES, "a record is written whole");
+        // The name comes first, so that whoever finds a record in the file can rely on it.
+        if self.bytes.is_empty() {
+            self.named.sync_name()?;
+        }
         self.file.write_all_at(text, 0)?;
         // A damaged file may be longer than a record.
         if self.bytes.len() > SEQUENCE_BYTES {
             self.file.set_len(SEQUENCE_BYTES as u64)?;
         }
-        self.file.sync_data()?;
-        let is_new = self.bytes.is_empty();
-        if is_new && !self.lock_dir.dir.is_remote {
-            // The new directory entries must survive a power loss too. They are in `sequences/`,
-            // in `.distrilock/` and in the lock directory. On a network file system, that is left
-            // to the server.
-            for directory in self.named.path().ancestors().skip(1).take(3) {
-                sync_directory(directory)?;
-            }
-        }
-        Ok(())
+        self.file.sync_data()
     }
 }
 

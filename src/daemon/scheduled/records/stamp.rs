@@ -9,8 +9,7 @@
 //! (`stamp_text`). docs/internals/decisions/0023 has the reasons. How a run went is in a file of
 //! its own (`end_text`), because earlier releases accept nothing else in a stamp.
 //!
-//! If that clock jumps, one run may be early or late by the same amount. A power failure can lose
-//! the stamp of a run that started seconds before it.
+//! If that clock jumps, one run may be early or late by the same amount.
 
 use std::io;
 

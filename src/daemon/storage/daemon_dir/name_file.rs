@@ -157,15 +157,24 @@ impl<'a> NameFile<'a> {
         if_exists(folder.open(&self.file))
     }
 
-    /// Overwrites the beginning of the file, without truncating it.
+    /// Overwrites the beginning of the file, without truncating it, and waits for the disk. The next
+    /// holder may be on another host, or come after a loss of power, and must not repeat the run.
     pub(crate) fn write(&self, file: &SharedFile, text: &[u8]) -> Result<(), Cause> {
-        file.write_all_at(text, 0).map_err(write_failed)?;
-        // On a network file system the next holder may be on another host, so the text has to
-        // reach the server before the lock is released.
         if self.lock_dir.network().is_some() {
-            file.sync_all().map_err(write_failed)?;
+            file.write_all_at(text, 0).map_err(write_failed)?;
+            return file.sync_all().map_err(write_failed);
         }
-        Ok(())
+        // The name comes first, so that whoever finds a text in the file can rely on it.
+        let is_new = file.metadata().map_err(write_failed)?.len() == 0;
+        if is_new {
+            self.sync_name().map_err(write_failed)?;
+        }
+        file.write_all_at(text, 0).map_err(write_failed)?;
+        file.sync_data().map_err(write_failed)
+    }
+
+    pub(crate) fn sync_name(&self) -> io::Result<()> {
+        self.lock_dir.dir.sync_names(Some(self.kind.folder))
     }
 
     pub(super) fn is_needed(&self, retention: Retention, now: UnixTime) -> io::Result<bool> {

@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
 use rustix::fs::{CWD, OFlags};
+use rustix::io::Errno;
 
-use super::errors::{if_exists, is_no_file};
+use super::errors::{if_exists, is_no_file, is_one_of};
 use super::shared_file::{SharedFile, modified_ms, unix_time};
-use super::sub_dir::{SubDir, names_in, open_at, refresh, remove, unique_name};
+use super::sub_dir::{SubDir, names_in, open_at, refresh, remove, sync_directory, unique_name};
 use super::{CLOCK_PREFIX, NAME};
 use crate::daemon::storage::mount::Mount;
 use distrilock_engine::time::UnixTime;
@@ -66,6 +67,24 @@ impl DaemonDir {
     pub(in crate::daemon::storage) fn create_subfolder(&self, name: &str) -> io::Result<()> {
         self.create()?;
         create_like(&self.lock_directory, &self.path.join(name))
+    }
+
+    /// Makes the name of a new file survive a loss of power. It syncs the file's `subfolder`, if it
+    /// is in one, `.distrilock/` and the lock directory, since any of them may be new as well. A
+    /// file server has saved a name when it confirms its creation.
+    pub(crate) fn sync_names(&self, subfolder: Option<&str>) -> io::Result<()> {
+        if self.is_remote {
+            return Ok(());
+        }
+        let subfolder = subfolder.map(|name| self.path.join(name));
+        for directory in subfolder.iter().chain([&self.path, &self.lock_directory]) {
+            match sync_directory(directory) {
+                // The file system cannot sync directories (fsync(2)), or this one cannot be read.
+                Err(error) if is_one_of(&error, &[Errno::INVAL, Errno::ACCESS]) => {}
+                synced => synced?,
+            }
+        }
+        Ok(())
     }
 
     /// Opens `.distrilock/` in order to open files in it. The descriptor cannot list the directory.
