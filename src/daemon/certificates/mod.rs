@@ -30,6 +30,7 @@ use crate::base::spawn;
 use crate::base::sync::locked;
 use crate::base::wall_clock::unix_ms;
 use crate::daemon::storage::daemon_dir::DaemonDir;
+use crate::limits::CERTIFICATES_MAX;
 use crate::settings::Settings;
 use crate::systemd::ids;
 use crate::tls::{
@@ -252,7 +253,14 @@ impl Tls {
     /// Which certificates expire soon, or have done so lately.
     pub(crate) fn renewal_notice(&self) -> Option<RenewalNotice> {
         let announced = self.expiries_where(is_announced);
-        RenewalNotice::new(announced, locked(&self.loaded).directory.as_deref())
+        let names_clients = announced.iter().any(|expiry| expiry.role == Role::Client);
+        let mut notice = RenewalNotice::new(announced, locked(&self.loaded).directory.as_deref())?;
+        if names_clients && self.seen.is_full() {
+            // This comes first, since the end of long details is cut off.
+            notice.details =
+                format!("among the {CERTIFICATES_MAX} clients that the daemon can watch, {}", notice.details);
+        }
+        Some(notice)
     }
 
     fn expiries_where(&self, is_wanted: fn(Validity) -> bool) -> Vec<Expiry> {

@@ -123,6 +123,11 @@ impl SeenClients {
         table.contains_key(name)
     }
 
+    /// Whether there may be clients for which the table has no room.
+    pub(super) fn is_full(&self) -> bool {
+        locked(&self.0).len() >= CERTIFICATES_MAX
+    }
+
     /// The chain with which a client of this name has last connected.
     pub(super) fn last_chain(&self, name: &str) -> Option<ClientChain> {
         locked(&self.0).get(name).map(|sighting| ClientChain::new(&sighting.chain, sighting.since_unix_ms))
@@ -193,14 +198,18 @@ impl SeenClients {
     }
 }
 
-/// Drops the certificates that expired long ago, and keeps the table within its limit. Expired ones
-/// are evicted first, the oldest first. After them goes the one that lasts longest: its client has
-/// the most time to come back and be noted again.
+/// Drops the certificates that expired long ago, and keeps the table within its limit. Those that
+/// are not admitted are evicted first, since nobody is warned of them. Expired ones follow, the
+/// oldest first. After them goes the one that lasts longest: its client has the most time to come
+/// back and be noted again.
 fn trim(table: &mut BTreeMap<Box<str>, Sighting>) {
     table.retain(|_, sighting| !is_forgotten(sighting.validity));
     while table.len() > CERTIFICATES_MAX {
-        let expired = table.iter().filter(|(_, sighting)| sighting.validity.has_expired());
-        let mut chosen = expired.min_by_key(|(_, sighting)| sighting.validity.end());
+        let mut chosen = table.iter().find(|(_, sighting)| !sighting.is_admitted);
+        if chosen.is_none() {
+            let earliest = table.iter().min_by_key(|(_, sighting)| sighting.validity.end());
+            chosen = earliest.filter(|(_, sighting)| sighting.validity.has_expired());
+        }
         if chosen.is_none() {
             chosen = table.iter().max_by_key(|(_, sighting)| sighting.validity.end());
         }
@@ -241,6 +250,23 @@ mod tests {
         let names: Vec<String> = seen.expiries(|_| true).into_iter().map(|expiry| expiry.name).collect();
         assert_eq!(names.len(), CERTIFICATES_MAX);
         assert!(names.contains(&"host1".to_owned()) && !names.contains(&format!("host{}", CERTIFICATES_MAX + 1)));
+    }
+
+    /// The table is full of revoked certificates, which end before that of a new client.
+    #[test]
+    fn revoked_certificates_keep_no_client_from_being_watched() {
+        let seen = SeenClients::default();
+        let key = KeyPair::generate().unwrap();
+        for number in 0..CERTIFICATES_MAX {
+            assert!(!seen.is_full());
+            let name = format!("retired{number}");
+            seen.note(&name, &[certificate(&name, &key, 5)]);
+        }
+        assert!(seen.is_full());
+        seen.check_again(&*WebPkiClientVerifier::no_client_auth());
+        assert!(seen.note("active", &[certificate("active", &key, 6)]));
+        let names: Vec<String> = seen.expiries(|_| true).into_iter().map(|expiry| expiry.name).collect();
+        assert_eq!(names, ["active"]);
     }
 
     proptest! {

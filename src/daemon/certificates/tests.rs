@@ -136,3 +136,29 @@ fn an_expired_certificate_counts_until_it_is_revoked() {
     tls.reload().unwrap();
     assert!(chain.is_revoked());
 }
+
+/// More clients connect than can be watched. The notice says so, and a revocation reaches the one
+/// that is left out.
+#[test]
+fn clients_beyond_those_watched_are_revoked() {
+    let site = Site::new();
+    let tls = site.start();
+    let connect = |serial, end| {
+        let chain = site.client(serial, end);
+        tls.note_client(&format!("host{serial}"), &chain);
+        tls.track(&chain, &tls.for_streams()).unwrap()
+    };
+    let tomorrow = SystemTime::now() + DAY;
+    let is_qualified = || tls.renewal_notice().unwrap().details.starts_with("among the 500 clients");
+    connect(1, tomorrow);
+    assert!(!is_qualified());
+    for serial in 2..=500 {
+        connect(serial, tomorrow);
+    }
+    let left_out = connect(501, tomorrow + DAY);
+    assert!(is_qualified());
+    assert!(tls.expiries().iter().all(|expiry| expiry.name != "host501"));
+    site.revoke(501);
+    tls.reload().unwrap();
+    assert!(left_out.is_revoked());
+}
