@@ -31,6 +31,25 @@ fn a_wait_survives() {
     assert_eq!((lost.code(), lost.out.as_str()), (68, ""), "{}", lost.err);
 }
 
+/// The daemon is too busy to answer the first attempt in time. The run prints nothing, since cron
+/// would mail it.
+#[test]
+fn a_timeout_is_retried_in_silence() {
+    let daemon = Daemon::start();
+    let busy = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = busy.local_addr().unwrap().to_string();
+    let words = ["run", "--retry", "1m", "--connect-timeout", "0.2", "x", "echo", "ran"];
+    let mut waiting = Running::start(command(&server, &words));
+    // Each attempt gets no answer. The second one shows that the first has been given up.
+    let attempts = [(); 2].map(|()| busy.accept().unwrap());
+    assert_eq!(waiting.err(), "");
+    drop((attempts, busy));
+    eventually("it reports a refused connection", || waiting.err().contains("trying again"));
+    let _next = again(&daemon, &server);
+    let run = waiting.end();
+    assert_eq!((run.code(), run.out.as_str()), (0, "ran\n"), "{}", run.err);
+}
+
 /// Connecting takes longer than the 2 s of a try, as when a name server is down.
 #[test]
 fn a_scheduled_run_has_as_long_to_connect_as_any_other() {

@@ -9,6 +9,7 @@
 //! Large futures are boxed before they are passed on. Otherwise caller and callee both keep room
 //! for them, so the size doubles at each level, and each 4 KiB costs a page fault at every start.
 
+use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
@@ -29,12 +30,15 @@ use crate::cli::options::AcquireOptions;
 use crate::cli::options::names::shown;
 use crate::cli::text::output::{self, escaped};
 use crate::cli::text::sessions;
-use distrilock_client::{AcquireError, Client, Held, LockName, LostError, WithCause};
+use distrilock_client::{AcquireError, Client, ConnectError, Held, LockName, LostError, ServerError, WithCause};
 
 /// The pause before a daemon is tried again is this, doubled for each failed attempt.
 const RETRY_PAUSE_BASE: Duration = Duration::from_millis(50);
 
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// For how long connections may time out before `--retry` reports that in a log or in mail.
+const BUSY_FOR_MAX: Duration = Duration::from_secs(60);
 
 /// The last attempt starts this long before a limited wait ends.
 const LAST_ATTEMPT: Duration = Duration::from_millis(100);
@@ -150,9 +154,7 @@ impl LockPlan<'_> {
                 outage = Outage::default();
             }
             let Some(pause) = self.pause_before_retry(&mut outage, &limit) else { return Err(error) };
-            if outage.attempts == 1 {
-                announce_retries(&error);
-            }
+            outage.announce(&error);
             tokio::time::sleep(pause).await;
             if !self.waits() {
                 // A try has a time limit for each attempt, whereas `-w` covers all of them.
@@ -247,9 +249,10 @@ impl LockPlan<'_> {
     }
 }
 
-fn announce_retries(error: &CommandError) {
-    let what = if matches!(error, CommandError::Connect { .. }) { "cannot connect to " } else { "" };
-    output::message(&escaped(&format!("{what}{}; trying again", error.outage())));
+/// Whether a server has not answered in time, as happens when thousands of hosts connect at once.
+fn may_be_busy(error: &CommandError) -> bool {
+    let CommandError::Connect { error: ConnectError::Unreachable(attempts) } = error else { return false };
+    attempts.iter().any(|attempt| matches!(attempt.failure, ServerError::TimedOut { .. }))
 }
 
 /// A time in which no daemon could be reached, for `--retry`.
@@ -257,9 +260,22 @@ fn announce_retries(error: &CommandError) {
 struct Outage {
     began: Option<Instant>,
     attempts: u32,
+    is_announced: bool,
 }
 
 impl Outage {
+    /// Says once that the command tries again. Without a terminal, that may be mail from cron, so a
+    /// daemon that may only be busy gets [`BUSY_FOR_MAX`] first.
+    fn announce(&mut self, error: &CommandError) {
+        let is_recent = self.began.is_some_and(|began| began.elapsed() < BUSY_FOR_MAX);
+        if self.is_announced || (is_recent && may_be_busy(error) && !std::io::stderr().is_terminal()) {
+            return;
+        }
+        self.is_announced = true;
+        let what = if matches!(error, CommandError::Connect { .. }) { "cannot connect to " } else { "" };
+        output::message(&escaped(&format!("{what}{}; trying again", error.outage())));
+    }
+
     /// The pause after an attempt that failed; `None` if the time is over. The last pause is cut
     /// short, so that the last attempt comes when `retry` ends.
     fn next_pause(&mut self, retry: Duration) -> Option<Duration> {
