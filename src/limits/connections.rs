@@ -17,10 +17,30 @@ pub(crate) const USER_NAME_WAIT_MS: u64 = 1000;
 /// milliseconds: its requests stay in the kernel's buffer, with FIN behind them.
 pub(crate) const HANG_UP_CHECK_MS: u64 = 250;
 
-/// TLS handshakes that are under way at once; a new one takes the place of the oldest. Each takes
-/// some 20 KiB, and up to 100 if the client sends as much as it may. They take a few milliseconds
-/// in a network, so that this many mean a flood, in which most will never end.
-pub(crate) const HANDSHAKES_MAX: usize = 1024;
+/// TLS handshakes that are under way at once: as many as may wait for one lock, since cron starts
+/// all hosts in the same second. Each takes up to some 30 KiB, unless it is large
+/// ([`HANDSHAKE_BYTES_USUAL`]).
+const HANDSHAKES_MAX: usize = 8192;
+
+/// Returns the limit of TLS handshakes. They get at most half of the descriptors, so that a flood
+/// leaves some for other listeners, and for the newcomer to which a stalled handshake gives way.
+#[must_use]
+pub(crate) fn handshakes_max(descriptors_max: u64) -> usize {
+    usize::try_from(descriptors_max / 2).unwrap_or(usize::MAX).min(HANDSHAKES_MAX)
+}
+
+/// A handshake has stalled if its client takes this many milliseconds to answer. That is longer
+/// than a round trip on Earth. A flood has to open more connections in this time than
+/// [`HANDSHAKES_MAX`] to make anybody wait.
+pub(crate) const HANDSHAKE_STALL_MS: u64 = 1000;
+
+/// A handshake is *large* if its client sends more: this is enough for the longest chain that is
+/// remembered ([`CERTIFICATE_CHAIN_BYTES_MAX`]), and for the other messages.
+pub(crate) const HANDSHAKE_BYTES_USUAL: usize = 12 * 1024;
+
+/// Large handshakes that are under way at once; a new one takes the place of the oldest. Each takes
+/// up to 100 KiB.
+pub(crate) const LARGE_HANDSHAKES_MAX: usize = 1024;
 
 /// How long a TLS handshake may take, in seconds.
 pub const HANDSHAKE_SECONDS_MAX: u64 = 10;

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use distrilock_client::Server;
 use distrilock_testing::certificates::{Authority, Issued, Secure, Valid, client, connect};
@@ -588,7 +588,7 @@ fn slow_handshakes_stall_nobody_else() {
     const AT_ONCE: usize = 3000;
     raise_descriptor_limit();
     let authority = Authority::new();
-    let daemon = daemon(&authority.issue("host", &["localhost"], Valid::Now)).start();
+    let daemon = daemon_with_room_for(1024, &authority);
     let (tls, config) = (tls_of(&daemon), trusting(&authority, None));
     let mut holder = Secure::connect(&tls, &config).unwrap();
     assert!(holder.gets("job"));
@@ -617,6 +617,75 @@ fn slow_handshakes_stall_nobody_else() {
     let open = || fs::read_dir(format!("/proc/{}/fd", daemon.pid())).unwrap().count();
     eventually("the daemon has closed what it does not keep", || open() < 1100);
     assert!(!V1::connect(&daemon.tcp()).gets("job"), "the lock is still held");
+}
+
+/// A daemon whose descriptors allow this many handshakes at once.
+fn daemon_with_room_for(handshakes: usize, authority: &Authority) -> Daemon {
+    let own = authority.issue("host", &["localhost"], Valid::Now);
+    daemon(&own).script(&format!("ulimit -n {}", 2 * handshakes)).start()
+}
+
+/// As many clients as the daemon has room for have connected, and have not spoken yet. One more
+/// gets in only when the first of them has been silent for a second.
+#[test]
+fn a_newcomer_ends_no_young_handshake() {
+    raise_descriptor_limit();
+    let authority = Authority::new();
+    let daemon = daemon_with_room_for(1024, &authority);
+    let (tls, config) = (tls_of(&daemon), trusting(&authority, None));
+    let began = Instant::now();
+    let silent: Vec<TcpStream> = (0..1024).map(|_| TcpStream::connect(&tls).unwrap()).collect();
+    Secure::connect(&tls, &config).unwrap().ping();
+    let waited = began.elapsed();
+    assert!(waited >= Duration::from_secs(1), "a handshake was ended after {waited:?}");
+    drop(silent);
+}
+
+/// More clients than the daemon has descriptors send their first message byte by byte, and never
+/// its end. They give way, while a holder is served and a newcomer gets in.
+#[test]
+fn trickling_handshakes_give_way() {
+    raise_descriptor_limit();
+    let authority = Authority::new();
+    let daemon = daemon_with_room_for(128, &authority);
+    let (tls, config) = (tls_of(&daemon), trusting(&authority, None));
+    let mut holder = Secure::connect(&tls, &config).unwrap();
+    assert!(holder.gets("job"));
+    let mut flood: Vec<TcpStream> = (0..300).map(|_| TcpStream::connect(&tls).unwrap()).collect();
+    for stream in &mut flood {
+        // The head of a record of 8 KiB. The daemon may have closed the connection already.
+        let _ = stream.write_all(&[22, 3, 1, 32, 0]);
+    }
+    thread::scope(|scope| {
+        let newcomer = scope.spawn(|| Secure::connect(&tls, &config).unwrap().gets("job"));
+        while !newcomer.is_finished() {
+            for stream in &mut flood {
+                let _ = stream.write_all(&[0]);
+            }
+            holder.ping();
+            thread::sleep(Duration::from_millis(100));
+        }
+        assert!(!newcomer.join().unwrap(), "the lock is still held");
+    });
+    eventually("the daemon says why it has closed them", || daemon.said().contains("it had stalled, and gave way"));
+}
+
+/// Clients announce unusually long messages. Fewer of those are kept than there is room for.
+#[test]
+fn large_handshakes_have_a_lower_limit() {
+    raise_descriptor_limit();
+    let authority = Authority::new();
+    let daemon = daemon_with_room_for(2048, &authority);
+    let tls = tls_of(&daemon);
+    let mut flood = Vec::new();
+    for _ in 0..1025 {
+        let mut stream = TcpStream::connect(&tls).unwrap();
+        // The head of a record of 16 KiB.
+        stream.write_all(&[22, 3, 1, 64, 0]).unwrap();
+        flood.push(stream);
+    }
+    eventually("one gives way", || daemon.said().contains("unusually large"));
+    Secure::connect(&tls, &trusting(&authority, None)).unwrap().ping();
 }
 
 /// The most memory that a daemon has had, in KiB (proc_pid_status(5)).

@@ -66,7 +66,7 @@ pub(crate) async fn accept(shared: Arc<Shared>, threads: Arc<SessionThreads>, en
         match acceptor.next_connection(&shared, &endpoint.listening).await {
             Ok((accepted, peer, pool)) => {
                 pause = PAUSE_MIN;
-                acceptor.welcome(&shared, accepted, peer, pool);
+                acceptor.welcome(&shared, accepted, peer, pool).await;
                 if pool == DescriptorPool::Reserve {
                     // To look for room takes some milliseconds where there are many sessions.
                     tokio::time::sleep(PAUSE_MIN).await;
@@ -151,7 +151,8 @@ impl Acceptor {
         self.spare.accept(listening, error).await.transpose()
     }
 
-    fn welcome(&self, shared: &Arc<Shared>, accepted: Accepted, peer: String, pool: DescriptorPool) {
+    /// Passes a connection on. With TLS, this waits until there is room for its handshake.
+    async fn welcome(&self, shared: &Arc<Shared>, accepted: Accepted, peer: String, pool: DescriptorPool) {
         let transport = self.transport;
         let threads = Arc::clone(&self.threads);
         let setup = ConnectionSetup { shared: Arc::clone(shared), site: Arc::clone(&self.site), transport, pool };
@@ -161,10 +162,11 @@ impl Acceptor {
                 let pending = threads.announce();
                 let is_http = transport == Transport::WebSocket;
                 let arrival = NewConnection { socket, peer: peer.clone(), is_http, pool, shared: Arc::clone(shared) };
-                handshakes.begin(arrival, move |accepted| {
+                let pass_on = move |accepted| {
                     threads.spawn(serve(setup, accepted, peer, refill));
                     drop(pending);
-                });
+                };
+                handshakes.begin(arrival, pass_on).await;
             }
             (_, accepted) => threads.spawn(serve(setup, accepted, peer, refill)),
         }

@@ -1,8 +1,8 @@
 //! TLS handshakes: from an accepted socket to one that a session can use.
 //!
 //! They have a thread of their own, because each computes for up to a millisecond: however many
-//! arrive, sessions do not wait for them. Their number is limited, and none can hold the others up:
-//! the oldest one gives way to the next.
+//! arrive, sessions do not wait for them. Their number is limited (`handshake_limit`). Beyond that,
+//! the listener stops accepting, and newcomers wait in the kernel's backlog.
 //!
 //! Records are read one by one and never beyond the last one of the handshake. What follows is the
 //! session's, and the kernel decrypts it.
@@ -11,53 +11,66 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::{ServerConfig, ServerConnection};
-use tokio::net::TcpStream;
+use nix::sys::resource::{Resource, getrlimit};
+use rustls::ServerConnection;
 use tokio::runtime::{Builder, Handle};
-use tokio::time::timeout;
+use tokio::sync::Mutex;
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout_at};
 
+use super::handshake_limit::{HandshakeLimit, Permit};
 use super::handshake_slots::{DescriptorPool, HandshakeSlot, HandshakeSlots};
-use super::stream::{Accepted, Stream, farewell, is_local};
-use super::tls::{Layer, Socket};
+use super::handshake_socket::{HandshakeError, HandshakeSocket};
+use super::stream::{Accepted, is_local};
+use super::tls::Layer;
 use crate::access::Identity;
 use crate::base::spawn;
 use crate::daemon::certificates::Tls;
 use crate::daemon::shared::Shared;
-use crate::limits::{HANDSHAKE_SECONDS_MAX, HANDSHAKES_MAX, HTTP_CONNECTIONS_IN_RESERVE_MAX};
-use crate::tls::{explained, name_of};
+use crate::limits::{HANDSHAKE_SECONDS_MAX, HTTP_CONNECTIONS_IN_RESERVE_MAX, LARGE_HANDSHAKES_MAX, handshakes_max};
+use crate::tls::name_of;
 use distrilock_protocol::{Codec, v1};
-
-/// The head of a record: its type, its version, and the length of the rest (RFC 8446, section 5.1).
-const HEAD_BYTES: usize = 5;
-
-/// The longest record, with what ciphers add in TLS 1.2 (RFC 5246, section 6.2.3).
-const RECORD_BYTES_MAX: usize = 16 * 1024 + 2048 + HEAD_BYTES;
-
-/// The types of records: change_cipher_spec, alert, handshake and application_data.
-const RECORD_TYPES: std::ops::RangeInclusive<u8> = 20..=23;
-
-/// Why a connection did not come to be.
-#[derive(Debug, thiserror::Error)]
-enum HandshakeError {
-    #[error("it ended: {0}")]
-    Socket(#[from] io::Error),
-    #[error("what the client sent is not TLS: is the port meant, and tls:// or wss:// used?")]
-    NotTls(Vec<u8>),
-    #[error("{}", explained(.0))]
-    Tls(#[from] rustls::Error),
-    #[error("it took longer than {HANDSHAKE_SECONDS_MAX} s")]
-    TooSlow,
-    #[error("it gave way to newer ones, since {HANDSHAKES_MAX} others were not complete either")]
-    GaveWay,
-}
 
 #[derive(Debug)]
 pub(crate) struct Handshakes {
     tls: Arc<Tls>,
     thread: Handle,
-    slots: Arc<HandshakeSlots>,
+    limit: Arc<HandshakeLimit>,
     /// For connections that have a descriptor of those for lock files.
     slots_in_reserve: Arc<HandshakeSlots>,
+    /// For handshakes that take unusually much memory. They count against `limit` too.
+    large_slots: Arc<HandshakeSlots>,
+    /// The queue of clients whose first message has arrived. See [`Self::wait_for_turn`].
+    first_answers: Mutex<()>,
+}
+
+/// The limit that a handshake counts against.
+enum Place {
+    Usual(Permit),
+    Reserve(HandshakeSlot),
+}
+
+impl Place {
+    fn permit(&self) -> Option<&Permit> {
+        match self {
+            Self::Usual(permit) => Some(permit),
+            Self::Reserve(_) => None,
+        }
+    }
+
+    /// Completes when a newer connection has got the place.
+    async fn lost(&self) -> HandshakeError {
+        match self {
+            Self::Usual(permit) => {
+                permit.lost().await;
+                HandshakeError::Stalled
+            }
+            Self::Reserve(slot) => {
+                slot.lost().await;
+                HandshakeError::InReserve
+            }
+        }
+    }
 }
 
 /// A connection before its handshake.
@@ -81,20 +94,37 @@ impl Handshakes {
         let thread = runtime.handle().clone();
         let serve = move || runtime.block_on(std::future::pending::<()>());
         spawn::thread("handshakes", serve)?;
-        let slots_in_reserve = HandshakeSlots::new(HTTP_CONNECTIONS_IN_RESERVE_MAX);
-        Ok(Self { tls, thread, slots: HandshakeSlots::new(HANDSHAKES_MAX), slots_in_reserve })
+        let (descriptors_max, _) = getrlimit(Resource::RLIMIT_NOFILE)?;
+        Ok(Self {
+            tls,
+            thread,
+            limit: HandshakeLimit::new(handshakes_max(descriptors_max)),
+            slots_in_reserve: HandshakeSlots::new(HTTP_CONNECTIONS_IN_RESERVE_MAX),
+            large_slots: HandshakeSlots::new(LARGE_HANDSHAKES_MAX),
+            first_answers: Mutex::new(()),
+        })
     }
 
-    /// Does the handshake with a client, and passes the connection on if it succeeds.
-    pub(super) fn begin(self: &Arc<Self>, arrival: NewConnection, pass_on: impl FnOnce(Accepted) + Send + 'static) {
+    /// Waits until there is room for a handshake, and starts it on the thread. That passes the
+    /// connection on if it succeeds.
+    pub(super) async fn begin(
+        self: &Arc<Self>,
+        arrival: NewConnection,
+        pass_on: impl FnOnce(Accepted) + Send + 'static,
+    ) {
         let this = Arc::clone(self);
-        let slot = match arrival.pool {
-            DescriptorPool::Usual => self.slots.enter(),
-            DescriptorPool::Reserve => self.slots_in_reserve.enter(),
+        let place = match arrival.pool {
+            DescriptorPool::Usual => Place::Usual(self.limit.enter().await),
+            DescriptorPool::Reserve => Place::Reserve(self.slots_in_reserve.enter()),
         };
         spawn::task_on(&self.thread, async move {
             let NewConnection { socket, peer, is_http, pool: _, shared } = arrival;
-            match this.attend(&slot, socket, is_http).await {
+            let done = tokio::select! {
+                biased;
+                error = place.lost() => Err(error),
+                done = this.attend(socket, place.permit(), is_http) => done,
+            };
+            match done {
                 Ok(accepted) => pass_on(accepted),
                 // Scanners and health checks come and go.
                 Err(HandshakeError::Socket(error)) => {
@@ -105,60 +135,76 @@ impl Handshakes {
         });
     }
 
-    /// Does a handshake within its time, as long as there are not too many newer ones.
+    /// Does a handshake within its time. The wait for its turn does not count.
     async fn attend(
         &self,
-        slot: &HandshakeSlot,
         socket: std::net::TcpStream,
+        permit: Option<&Permit>,
         is_http: bool,
     ) -> Result<Accepted, HandshakeError> {
-        let config = if is_http { self.tls.for_websockets() } else { self.tls.for_streams() };
-        let handshake =
-            timeout(Duration::from_secs(HANDSHAKE_SECONDS_MAX), shake_hands(&self.tls, socket, config, is_http));
-        tokio::select! {
-            biased;
-            () = slot.lost() => Err(HandshakeError::GaveWay),
-            done = handshake => done.unwrap_or(Err(HandshakeError::TooSlow)),
+        let mut deadline = Instant::now() + Duration::from_secs(HANDSHAKE_SECONDS_MAX);
+        let mut socket = HandshakeSocket::new(socket, permit, &self.large_slots)?;
+        let mut record = Vec::new();
+        let read = timeout_at(deadline, socket.read_record(&mut record)).await;
+        match read.unwrap_or(Err(HandshakeError::TooSlow)) {
+            Err(HandshakeError::NotTls(first)) => {
+                socket.refuse(&answer_to_plain_text(&first, is_http)).await;
+                return Err(HandshakeError::NotTls(first));
+            }
+            read => read?,
         }
+        let queued = Instant::now();
+        socket.begin_turn();
+        self.wait_for_turn(&socket).await?;
+        deadline += queued.elapsed();
+        // The box keeps the state of TLS out of the tasks that have not got this far.
+        let handshake = Box::pin(shake_hands(&self.tls, socket, record, is_http));
+        timeout_at(deadline, handshake).await.unwrap_or(Err(HandshakeError::TooSlow))
+    }
+
+    /// Lets one handshake begin to compute in each round of the runtime, in the order of arrival.
+    /// Those that have begun thus end first. If the daemon answered all first messages of a burst
+    /// before anything else, every client would wait for nearly all of it, and might time out.
+    async fn wait_for_turn(&self, socket: &HandshakeSocket<'_>) -> io::Result<()> {
+        let _turn = match self.first_answers.try_lock() {
+            Ok(turn) => turn,
+            Err(_) => {
+                let turn = self.first_answers.lock().await;
+                // Work for a client that has given up would make the next ones give up too.
+                if socket.has_hung_up() {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+                turn
+            }
+        };
+        yield_now().await;
+        Ok(())
     }
 }
 
+/// Does the rest of a handshake whose first `record` has been read.
 async fn shake_hands(
     tls: &Tls,
-    socket: std::net::TcpStream,
-    config: Arc<ServerConfig>,
+    mut socket: HandshakeSocket<'_>,
+    mut record: Vec<u8>,
     is_http: bool,
 ) -> Result<Accepted, HandshakeError> {
-    socket.set_nodelay(true)?;
-    let socket = TcpStream::from_std(socket)?;
-    let mut record = Vec::new();
-    match read_record(&socket, &mut record).await {
-        Err(HandshakeError::NotTls(first)) => {
-            farewell(&Stream::Tcp(socket), &answer_to_plain_text(&first, is_http)).await;
-            return Err(HandshakeError::NotTls(first));
-        }
-        read => read?,
-    }
+    let config = if is_http { tls.for_websockets() } else { tls.for_streams() };
     let mut connection = ServerConnection::new(Arc::clone(&config))?;
     loop {
         if let Err(error) = feed(&mut connection, &record) {
             let mut alert = Vec::new();
             while connection.wants_write() && connection.write_tls(&mut alert).is_ok() {}
-            farewell(&Stream::Tcp(socket), &alert).await;
+            socket.refuse(&alert).await;
             return Err(error);
         }
-        while connection.wants_write() {
-            socket.writable().await?;
-            match connection.write_tls(&mut Socket(&socket)) {
-                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error.into()),
-                _ => {}
-            }
-        }
+        socket.answer(&mut connection).await?;
         if !connection.is_handshaking() {
             break;
         }
-        read_record(&socket, &mut record).await?;
+        socket.read_record(&mut record).await?;
     }
+    let socket = socket.into_stream();
     let chain = connection.peer_certificates().unwrap_or_default();
     let name = chain.first().and_then(name_of);
     if let Some(name) = &name {
@@ -168,34 +214,6 @@ async fn shake_hands(
     let identity = Identity::of_tls_peer(is_local(&socket), name, is_host, tls.track(chain, &config));
     let layer = Layer::new(identity, connection, &socket)?;
     Ok(Accepted::Tls(socket.into_std()?, layer.into()))
-}
-
-/// Reads one record, and no byte of the next.
-async fn read_record(socket: &TcpStream, record: &mut Vec<u8>) -> Result<(), HandshakeError> {
-    record.clear();
-    loop {
-        let bytes = match record[..] {
-            [kind, ..] if !RECORD_TYPES.contains(&kind) => return Err(HandshakeError::NotTls(record.clone())),
-            [_, _, _, high, low, ..] => HEAD_BYTES + usize::from(u16::from_be_bytes([high, low])),
-            _ => HEAD_BYTES,
-        };
-        if bytes > RECORD_BYTES_MAX {
-            return Err(HandshakeError::NotTls(Vec::new()));
-        }
-        let read = record.len();
-        if read >= HEAD_BYTES && read == bytes {
-            return Ok(());
-        }
-        socket.readable().await?;
-        record.resize(bytes, 0);
-        let more = socket.try_read(&mut record[read..]);
-        record.truncate(read + more.as_ref().map_or(0, |count| *count));
-        match more {
-            Ok(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-            Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error.into()),
-            _ => {}
-        }
-    }
 }
 
 fn feed(connection: &mut ServerConnection, mut record: &[u8]) -> Result<(), HandshakeError> {

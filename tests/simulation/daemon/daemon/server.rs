@@ -75,7 +75,7 @@ mod handshake {
     impl Handshakes {
         not_simulated! { fn start(_: Arc<crate::daemon::certificates::Tls>) -> io::Result<Self>; }
 
-        pub(super) fn begin(&self, _: NewConnection, _: impl FnOnce(stream::Accepted)) {}
+        pub(super) async fn begin(&self, _: NewConnection, _: impl FnOnce(stream::Accepted)) {}
     }
 }
 
