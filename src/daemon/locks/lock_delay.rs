@@ -19,9 +19,9 @@ impl Locks {
         }
     }
 
-    /// Call this before a request can be granted. The keeper file is all that a loss of power leaves
-    /// of this daemon's holders, so the disk must have it first. This waits for one sync after the
-    /// start, and for one whenever a client needs a longer delay than all before it.
+    /// Call this before a request can be granted. The keeper file is all that a loss of power
+    /// leaves of this daemon's holders, so the disk must have it first. This waits for one sync
+    /// after the start, and for one whenever a client needs a longer delay than all before it.
     ///
     /// A file server has the delay in the roster, and outlives this host.
     #[inline]

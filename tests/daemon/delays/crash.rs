@@ -214,9 +214,9 @@ fn a_successor_reads_what_it_can() {
     }
 }
 
-/// A standby takes over the volume of a host that has lost power. Its roster lacks the name, and the
-/// standby has been up for longer than the delay. Releases up to 0.8 may not have saved that they
-/// have granted anything.
+/// A standby takes over the volume of a host that has lost power. Its roster lacks the name, and
+/// the standby has been up for longer than the delay. Releases up to 0.8 may not have saved that
+/// they have granted anything.
 #[test]
 fn a_standby_waits_from_its_own_start() {
     for unused in [false, true] {

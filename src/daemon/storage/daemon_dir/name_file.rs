@@ -157,8 +157,8 @@ impl<'a> NameFile<'a> {
         if_exists(folder.open(&self.file))
     }
 
-    /// Overwrites the beginning of the file, without truncating it, and waits for the disk. The next
-    /// holder may be on another host, or come after a loss of power, and must not repeat the run.
+    /// Overwrites the beginning of the file, without truncating it, and waits for the disk. The
+    /// next holder may be on another host, or follow a loss of power, and must not repeat the run.
     pub(crate) fn write(&self, file: &SharedFile, text: &[u8]) -> Result<(), Cause> {
         if self.lock_dir.network().is_some() {
             file.write_all_at(text, 0).map_err(write_failed)?;
