@@ -1,7 +1,7 @@
 //! Reads and examines certificates, for both programs. [`Loaded`] has the daemon's files, and the
 //! configuration with which it accepts TLS connections: `paths` finds the files, `own` reads the
-//! daemon's certificate, and `clients` builds the verifier of clients. The doctor and
-//! `distrilock cert` use the free functions.
+//! daemon's certificate, `clients` builds the verifier of clients, and `port_config` chooses the
+//! key exchange. The doctor and `distrilock cert` use the free functions.
 //!
 //! What only a running daemon needs is in `daemon::certificates`.
 
@@ -15,6 +15,7 @@ mod name;
 mod own;
 mod paths;
 pub(crate) mod pem;
+mod port_config;
 mod provider;
 mod revocation;
 
@@ -41,6 +42,7 @@ pub(crate) use own::OwnCertificate;
 use own::{certificates, validity_of};
 use paths::ClientAuthorities;
 pub(crate) use paths::{DEFAULT_FOLDER, TlsPaths};
+pub(crate) use port_config::PortConfig;
 pub(crate) use provider::provider;
 pub(crate) use revocation::{has_signature_of, number_of, revoked_by, serial_of};
 
@@ -49,8 +51,8 @@ pub(crate) use revocation::{has_signature_of, number_of, revoked_by, serial_of};
 pub(crate) struct Loaded {
     pub(crate) paths: TlsPaths,
     /// For connections that speak lines. `websockets` differs only in its ALPN protocol.
-    pub(crate) streams: Arc<ServerConfig>,
-    pub(crate) websockets: Arc<ServerConfig>,
+    pub(crate) streams: Arc<PortConfig>,
+    pub(crate) websockets: Arc<PortConfig>,
     pub(crate) own: Arc<OwnCertificate>,
     /// The validity of its authority, if the daemon has the authority's certificate.
     pub(crate) own_authority: Option<Validity>,
@@ -194,22 +196,17 @@ impl Loaded {
 
     /// Reads the files that concern clients, and combines them with the daemon's certificate.
     pub(crate) fn with(paths: &TlsPaths, own: Arc<OwnCertificate>) -> Result<Self, TlsError> {
-        let provider = Arc::new(provider());
-        let clients = Clients::read(paths, &provider)?;
+        let clients = Clients::read(paths, &Arc::new(provider()))?;
         // The certificates of authorities that are at hand, so that their ends can be announced.
         let known = if paths.clients.is_some() { clients.authorities.clone() } else { authorities_beside(paths) };
         let own_authority = validity_of_authority(&own.chain, &known);
         let authorities = Expiry::of_authorities(own.chain[1..].iter().chain(&known));
         let directory = directory_of_authority(paths);
-        let mut streams = server_config(paths, &own, provider, &clients)?;
-        let mut websockets = streams.clone();
-        // With ALPN (RFC 7301), a client that asks for the protocol of the other port is refused.
-        streams.alpn_protocols = vec![b"distrilock".to_vec()];
-        websockets.alpn_protocols = vec![b"http/1.1".to_vec()];
+        let config = PortConfig::new(|provider| server_config(paths, &own, provider.into(), &clients))?;
         Ok(Self {
             paths: paths.clone(),
-            streams: streams.into(),
-            websockets: websockets.into(),
+            streams: config.speaking("distrilock").into(),
+            websockets: config.speaking("http/1.1").into(),
             own,
             own_authority,
             authorities,

@@ -19,6 +19,7 @@ mod http;
 mod jobs;
 mod journal;
 mod kernels;
+mod key_exchange;
 mod lifecycle;
 mod lists;
 mod moved_members;

@@ -12,7 +12,8 @@ import { read } from "../dist/node/certificates.js";
 import { readConfig } from "../dist/node/config.js";
 import { ConnectError, connect, DeniedError, lock } from "../dist/node/index.js";
 import { ofThisHost, routeOf } from "../dist/node/route.js";
-import { daemon, scratch, TLS } from "./support.js";
+import { relay } from "./relay.js";
+import { daemon, PACKAGE, scratch, start, TLS } from "./support.js";
 
 function file(content: string | Buffer): string {
   const path = join(scratch(), "file");
@@ -135,6 +136,22 @@ test("TLS checks both ends", async (t) => {
   await assert.rejects(connect(other, { ca, cert, key: own }), /name the key that belongs/);
   await assert.rejects(connect(server.replace("tcp", "tls"), { ca }), ConnectError);
   await assert.rejects(connect(other.replace("tls", "tcp")), /tls/i);
+});
+
+test("TLS uses X25519 in one round trip", async (t) => {
+  const own = file(readFileSync(join(TLS, "server.pem")));
+  const { other } = await daemon(t, "--tls", "127.0.0.1:0", "--tls-cert", own, "--tls-key", own);
+  const { server, answered } = await relay(t, other);
+  const options = JSON.stringify({ server: server.replace("tcp", "tls"), ca: join(TLS, "ca.pem") });
+  const program = `import { lock } from "distrilock"; await lock("x", ${options}); console.log("held");`;
+  // The host's settings for OpenSSL may prefer another group, and the client follows them.
+  const env = { ...process.env, OPENSSL_CONF: "/dev/null" };
+  const client = start(t, process.execPath, ["--input-type=module", "-e", program], { cwd: PACKAGE, env });
+  assert.equal(await client.line(), "held");
+  // The first record has the daemon's key, which a HelloRetryRequest would lack (RFC 8446, 4.2.8).
+  const records = Buffer.concat(answered);
+  const first = records.subarray(0, 5 + records.readUInt16BE(3));
+  assert.ok(first.includes("00330024001d0020", 0, "hex"), first.toString("hex"));
 });
 
 test("certificate files count whole or are refused, as in the other clients", () => readsForms("forms.json"));

@@ -21,7 +21,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 
 use crate::base::client_chain::ClientChain;
@@ -34,7 +33,8 @@ use crate::limits::CERTIFICATES_MAX;
 use crate::settings::Settings;
 use crate::systemd::ids;
 use crate::tls::{
-    Expiry, Loaded, Occasion, OwnCertificate, RenewalNotice, Role, TlsError, Validity, is_announced, is_forgotten,
+    Expiry, Loaded, Occasion, OwnCertificate, PortConfig, RenewalNotice, Role, TlsError, Validity, is_announced,
+    is_forgotten,
 };
 use connected::{Connected, Verdict};
 use seen_clients::SeenClients;
@@ -132,7 +132,7 @@ impl Tls {
     pub(crate) fn track(
         &self,
         certificates: &[CertificateDer<'_>],
-        config: &Arc<ServerConfig>,
+        config: &Arc<PortConfig>,
     ) -> Option<Arc<ClientChain>> {
         if certificates.is_empty() {
             return None;
@@ -280,12 +280,12 @@ impl Tls {
     }
 
     #[must_use]
-    pub(crate) fn for_streams(&self) -> Arc<ServerConfig> {
+    pub(crate) fn for_streams(&self) -> Arc<PortConfig> {
         Arc::clone(&locked(&self.loaded).streams)
     }
 
     #[must_use]
-    pub(crate) fn for_websockets(&self) -> Arc<ServerConfig> {
+    pub(crate) fn for_websockets(&self) -> Arc<PortConfig> {
         Arc::clone(&locked(&self.loaded).websockets)
     }
 

@@ -190,7 +190,7 @@ async fn shake_hands(
     is_http: bool,
 ) -> Result<Accepted, HandshakeError> {
     let config = if is_http { tls.for_websockets() } else { tls.for_streams() };
-    let mut connection = ServerConnection::new(Arc::clone(&config))?;
+    let mut connection = ServerConnection::new(config.for_client(&record))?;
     loop {
         if let Err(error) = feed(&mut connection, &record) {
             let mut alert = Vec::new();

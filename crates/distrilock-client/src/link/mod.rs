@@ -64,7 +64,7 @@ impl Link {
             #[cfg(feature = "tls")]
             Server::Tls(host) => {
                 // The last argument is the protocol's name for ALPN (RFC 7301).
-                let stream = tls.handshake(connect(host, within).await?, host, "distrilock").await?;
+                let stream = tls.handshake(|| connect(host, within), host, "distrilock").await?;
                 Ok(Self::Lines(Lines::new(Socket::Tls(stream))))
             }
             #[cfg(feature = "websocket")]
@@ -75,7 +75,7 @@ impl Link {
             #[cfg(all(feature = "websocket", feature = "tls"))]
             Server::SecureWebSocket(address) => {
                 let host = address.split('/').next().unwrap_or(address);
-                let socket = Socket::Tls(tls.handshake(connect(host, within).await?, host, "http/1.1").await?);
+                let socket = Socket::Tls(tls.handshake(|| connect(host, within), host, "http/1.1").await?);
                 Ok(Self::WebSocket(WebSocket::open(socket, server).await?))
             }
             #[cfg(not(feature = "websocket"))]

@@ -8,6 +8,7 @@ pub mod certificate;
 pub mod der;
 #[doc(hidden)]
 pub mod handshake;
+mod offer;
 mod own_authority;
 #[doc(hidden)]
 pub mod pem;
@@ -21,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{AlertDescription, CertificateError, ClientConfig, Error, RootCertStore};
 use tokio::net::TcpStream;
@@ -32,6 +33,7 @@ use crate::connect::address::host_and_port_of;
 
 use crate::error::{DisconnectedError, ServerError, shown};
 use handshake::{Certificates, Observer};
+use offer::Offer;
 use own_authority::Verifier;
 use pem::PemError;
 
@@ -52,26 +54,32 @@ pub(crate) struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// Does the handshake with the server at `HOST:PORT`. `protocol` is what is spoken afterwards
-    /// (RFC 7301).
-    pub(crate) async fn handshake(
+    /// Calls `connect`, and does the handshake with the server at `HOST:PORT`. `protocol` is what
+    /// is spoken afterwards (RFC 7301). The module `offer` says why it may connect twice.
+    pub(crate) async fn handshake<F: Future<Output = Result<TcpStream, ServerError>>>(
         &self,
-        socket: TcpStream,
+        connect: impl Fn() -> F,
         host: &str,
         protocol: &str,
     ) -> Result<Box<TlsStream<TcpStream>>, ServerError> {
-        let config = self.config(protocol)?;
+        let socket = connect().await?;
+        let connector = self.connector(protocol, Offer::WithoutP384)?;
         let name = host_and_port_of(host).map_or(host, |(name, _)| name);
         // The zone of an IPv6 address means something on this host only.
         let name = name.split('%').next().unwrap_or(name).to_owned();
         let name = ServerName::try_from(name).map_err(|error| failed(error.to_string()))?;
-        let stream = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
+        let mut stream = connector.connect(name.clone(), socket).await.map(Box::new);
+        if stream.as_ref().is_err_and(offer::may_be_refused)
+            && let Ok(socket) = connect().await
+        {
+            stream = self.connector(protocol, Offer::WithP384)?.connect(name, socket).await.map(Box::new);
+        }
         let stream = stream.map_err(|error| match explain(&error) {
             Some(what) => failed(what),
             None => ServerError::Io(error),
         })?;
         self.show_to_observer(stream.get_ref().1.peer_certificates().unwrap_or_default());
-        Ok(Box::new(stream))
+        Ok(stream)
     }
 
     fn show_to_observer(&self, server: &[CertificateDer<'static>]) {
@@ -85,8 +93,8 @@ impl TlsFiles {
     }
 
     /// Builds the configuration of rustls for one connection. It reads the files again each time.
-    fn config(&self, protocol: &str) -> Result<ClientConfig, ServerError> {
-        let provider = Arc::new(provider());
+    fn connector(&self, protocol: &str, offer: Offer) -> Result<TlsConnector, ServerError> {
+        let provider = Arc::new(offer.provider());
         let verifier = self.verifier(&provider)?;
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -108,7 +116,7 @@ impl TlsFiles {
             }
         };
         config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
-        Ok(config)
+        Ok(TlsConnector::from(Arc::new(config)))
     }
 
     fn verifier(&self, provider: &Arc<CryptoProvider>) -> Result<Verifier, ServerError> {
@@ -150,11 +158,6 @@ impl TlsFiles {
         }
         Ok((roots, trusted))
     }
-}
-
-#[expect(deprecated, reason = "ring has no post-quantum key exchange; the provider that has it needs CMake to build")]
-fn provider() -> CryptoProvider {
-    ring::default_provider()
 }
 
 fn failed(what: String) -> ServerError {
