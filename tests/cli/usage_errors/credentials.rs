@@ -164,6 +164,71 @@ fn a_killed_renewal_can_be_repeated() {
 }
 
 /// The first certificate has been moved to its host, and so was not there to be replaced.
+/// Prints the kind of key in each certificate, such as `prime256v1`.
+const KINDS: &str = r#"
+kinds() {
+    for file; do openssl x509 -in "$file" -noout -text | grep -Eom1 'prime256v1|secp384r1'; done | paste -sd ' '
+}
+"#;
+
+#[test]
+fn new_keys_are_on_p256() {
+    if let Some(why) = lacks_program("openssl") {
+        return not_run(&why);
+    }
+    let lines = "authority; clients a; kinds tls/{ca,cert,a}.pem";
+    check([row(&format!("{KINDS}{lines}")).prints("prime256v1 prime256v1 prime256v1")]);
+}
+
+/// An authority with a key of another kind has signed the daemon's and a client's key on P-384, as
+/// release 0.8 made them. It signs new keys, which work beside the old ones, and a renewal keeps
+/// every key.
+#[test]
+fn keys_of_other_kinds_mix_with_new_ones_and_are_renewed() {
+    if let Some(why) = lacks_program("openssl") {
+        return not_run(&why);
+    }
+    let lines = r#"
+        new_key=(-newkey ec -pkeyopt ec_paramgen_curve:P-384 -nodes)
+        own_authority '/CN=distrilock authority old'; issue old; clients new
+        cp tls/{old,new}.{pem,key} .
+        admits 'old.pem new.pem' old.pem new.pem
+        distrilock cert renew tls >steps 2>said; [ ! -s said ]
+        if cmp -s old.pem tls/old.pem || cmp -s new.pem tls/new.pem; then exit 1; fi
+        kinds tls/{cert,old,new}.pem
+        all=({,tls/}{old,new}.pem)
+        admits "${all[*]}" "${all[@]}"
+        distrilock -q cert host tls 127.0.0.1
+        admits "${all[*]}" "${all[@]}"
+        distrilock -q cert revoke tls old
+        admits 'new.pem tls/new.pem' "${all[@]}""#;
+    check(["ec -pkeyopt ec_paramgen_curve:P-384", "rsa:2048", "ed25519"].map(|kind| {
+        row(&format!("{KINDS}KEY='-newkey {kind} -nodes'{lines}")).prints("secp384r1 secp384r1 prime256v1")
+    }));
+}
+
+/// The cost of a renewal would be quadratic if it listed the directory for each file. The leftover
+/// of a killed command still goes, although its file is not the first one.
+#[test]
+fn a_renewal_lists_the_directory_no_more_often_for_more_clients() {
+    let counter = r#"
+#define _GNU_SOURCE
+#include <dirent.h>
+#include <dlfcn.h>
+#include <stdio.h>
+DIR *opendir(const char *path) {
+    fprintf(stderr, "lists %s\n", path);
+    return ((DIR *(*)(const char *))dlsym(RTLD_NEXT, "opendir"))(path);
+}
+"#;
+    let lines = r#"
+        listings() { LD_PRELOAD=./counter.so distrilock cert renew tls 2>&1 >steps | grep -c '^lists .*/tls$'; }
+        authority; clients a; few=$(listings)
+        clients {b..f}; touch tls/.f.pem.0123abcd.new; many=$(listings)
+        echo "$few listings, then $many"; [ "$few" = "$many" ]; [ ! -e tls/.f.pem.0123abcd.new ]"#;
+    check([row(&format!("cc -shared -fPIC -o counter.so -x c - <<'END'{counter}END{lines}")).prints("listings")]);
+}
+
 #[test]
 fn a_certificate_that_was_moved_away_is_revoked_with_its_successor() {
     check([row(

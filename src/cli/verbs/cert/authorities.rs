@@ -1,6 +1,7 @@
 //! [`Authorities`]: the certificates in `ca.pem` with their revocation lists, and what they say of
 //! another certificate.
 
+use std::collections::HashSet;
 use std::path::Path;
 
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
@@ -33,7 +34,7 @@ pub(super) struct Authorities {
     /// The lists in `crl.pem`.
     pub(super) lists: Vec<List>,
     /// The revoked serial numbers of each authority, in the order of `certificates`.
-    revoked: Vec<Vec<Vec<u8>>>,
+    revoked: Vec<HashSet<Vec<u8>>>,
 }
 
 impl Authorities {

@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PublicKeyData, SerialNumber,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber,
 };
 
 use data_encoding::BASE64;
@@ -72,6 +72,12 @@ impl Authority {
     }
 }
 
+/// Generates a key on P-256. rcgen would choose P-384, for which ring has no fast code, and both
+/// ends of each connection sign once and verify twice.
+pub(super) fn new_key() -> Result<KeyPair, CertError> {
+    Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
+}
+
 /// Makes `ca.pem` and `ca.key` in an existing directory. It never replaces an authority.
 pub(super) fn make_authority(directory: &Path) -> Result<(), CertError> {
     let certificate = directory.join("ca.pem");
@@ -79,7 +85,7 @@ pub(super) fn make_authority(directory: &Path) -> Result<(), CertError> {
     if let Some(old) = [&certificate, &key_file].into_iter().find(|path| path.exists()) {
         return Err(CertError::Exists(old.clone()));
     }
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     // Clients look up the signing authority by its name, so the last four bytes of the public key
     // make that name unique.
     let number: String = key.public_key_raw().iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect();
@@ -124,7 +130,7 @@ pub(super) fn sign_host(directory: &Path, names: &[String]) -> Result<Validity, 
     let certificate = directory.join("cert.pem");
     let key_file = directory.join("key.pem");
     let old_hosts = hosts_in(&certificate);
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     let (signed, until) = sign(directory, params, &key)?;
     write(&key_file, &key.serialize_pem(), Readers::Daemon)?;
     write_public(&certificate, signed)?;

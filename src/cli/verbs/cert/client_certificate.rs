@@ -9,10 +9,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, SanType};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, SanType};
 use rustls::pki_types::CertificateDer;
 
-use super::certificates::{params_of_signed, pem_of, read_certificate, read_certificates, sign};
+use super::certificates::{new_key, params_of_signed, pem_of, read_certificate, read_certificates, sign};
 use super::error::CertError;
 use super::files::{check_is_in_reach, directory_of_client, update_public, update_secret};
 use super::public_key::PublicKey;
@@ -37,7 +37,7 @@ pub(super) fn files_of_client(directory: &Path, name: &str) -> Result<(PathBuf, 
 /// Makes a new key for a client, and a certificate for it. Returns until when it is valid.
 pub(super) fn sign_client(directory: &Path, name: &str) -> Result<Validity, CertError> {
     let (certificate, key_file) = files_of_client(directory, name)?;
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     let (signed, until) = sign(directory, params_of_client(name)?, &key)?;
     keep_replaced(directory, name)?;
     update_secret(&key_file, key.serialize_pem(), 0o600)?;

@@ -11,6 +11,7 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{self, Path, PathBuf};
+use std::sync::Mutex;
 
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::Uid;
@@ -19,6 +20,7 @@ use rustix::io::Errno;
 
 use super::error::CertError;
 use crate::base::links;
+use crate::base::sync::locked;
 use crate::cli::text::output::escaped;
 use crate::tls::DEFAULT_FOLDER;
 use distrilock_client::{names, shell};
@@ -230,17 +232,26 @@ fn replace(path: &Path, contents: &[u8], prepare: impl FnOnce(&Path) -> io::Resu
 /// Removes the temporary files for `path` that killed commands have left. Nothing reads them, so a
 /// failure does not matter.
 fn remove_leftovers(path: &Path) {
+    // Each directory is listed only once, since `cert renew` replaces thousands of files in one.
+    // While this command has the lock, no other one can leave a file there.
+    static FOUND: Mutex<BTreeMap<PathBuf, Vec<String>>> = Mutex::new(BTreeMap::new());
     let start = hidden_beside(path, ".");
     let Some(start) = start.file_name().and_then(|name| name.to_str()) else { return };
-    let Ok(entries) = fs::read_dir(directory_of(path)) else { return };
-    for entry in entries.flatten() {
-        if let Some(name) = entry.file_name().to_str()
-            && let Some(number) = name.strip_prefix(start).and_then(|rest| rest.strip_suffix(TEMPORARY_SUFFIX))
+    let directory = directory_of(path);
+    let mut found = locked(&FOUND);
+    for name in found.entry(directory.to_owned()).or_insert_with(|| temporary_names_in(directory)) {
+        if let Some(number) = name.strip_prefix(start).and_then(|rest| rest.strip_suffix(TEMPORARY_SUFFIX))
             && u32::from_str_radix(number, 16).is_ok()
         {
-            let _ = fs::remove_file(entry.path());
+            let _ = fs::remove_file(directory.join(name));
         }
     }
+}
+
+fn temporary_names_in(directory: &Path) -> Vec<String> {
+    let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
+    let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    names.filter(|name| name.ends_with(TEMPORARY_SUFFIX)).collect()
 }
 
 /// Makes a rename durable (fsync(2)), unless the file system or the directory's mode rules it out.

@@ -13,7 +13,8 @@ pub(super) struct PublicKey<'a> {
 }
 
 impl<'a> PublicKey<'a> {
-    /// Returns `None` unless the curve is P-256 or P-384, which covers the keys that `cert` makes.
+    /// Returns `None` unless the curve is P-256, which `cert` uses, or P-384, which it used up to
+    /// release 0.8.
     pub(super) fn from_certificate(certificate: &'a CertificateDer<'_>) -> Option<Self> {
         let info = tls::public_key_of(certificate)?;
         // The encoded key ends with the uncompressed point, whose length depends on the curve (SEC
