@@ -1,9 +1,10 @@
 """Measures what users feel: starting a command, passing a lock round, and the time after kill -9.
-It fails if two jobs overlap."""
+It does that over TCP, and over TLS with client certificates. It fails if two jobs overlap."""
 
 from __future__ import annotations
 
 import argparse
+import ctypes
 import json
 import os
 import select
@@ -19,7 +20,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple, TextIO
 
-from servers import running, start_daemon, start_etcd, start_redis
+from servers import etcdctl, launch_daemon, make_site, running, start_etcd, start_redis
 
 FOLDER = Path(__file__).resolve().parent
 PROJECT = FOLDER.parents[1]
@@ -27,6 +28,9 @@ WORKER = [sys.executable, "-B", str(FOLDER / "worker.py")]
 
 #: The title of each library, and its name in worker.py.
 LIBRARIES = {
+    "`distrilock.lock()` over TLS": "distrilock-tls",
+    "python-redis-lock over TLS": "python-redis-lock-tls",
+    "redis-py over TLS": "redis-py-tls",
     "`distrilock.lock()`": "distrilock",
     "python-redis-lock": "python-redis-lock",
     "redis-py": "redis-py",
@@ -35,6 +39,10 @@ LIBRARIES = {
 
 #: The locks that stay with a killed holder until they expire.
 EXPIRING = ["`etcdctl lock`", "python-redis-lock", "redis-py"]
+EXPIRING += [f"{title} over TLS" for title in EXPIRING]
+
+RUN = "`distrilock run`"
+RUN_OVER_TLS = "`distrilock run` over TLS"
 
 COMPETITORS = 8
 
@@ -88,6 +96,26 @@ def measure_starts(commands: dict[str, list[str]], effort: Effort) -> dict[str, 
     for _ in range(effort.starts):
         for title, command in commands.items():
             times[title].append(time_start([*command, "true"]))
+    return {title: median(each) for title, each in times.items()}
+
+
+def cpu_ms(pid: int) -> float:
+    """Returns the CPU time of all threads of a process, more exactly than /proc/PID/stat has it."""
+    clock = ctypes.c_int()
+    if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+        sys.exit(f"cannot read the CPU time of process {pid}: {os.strerror(error)}")
+    return 1000 * time.clock_gettime(clock.value)
+
+
+def measure_daemons(commands: dict[str, list[str]], daemons: dict[str, int], effort: Effort) -> dict[str, float]:
+    """Returns the milliseconds of CPU time that each daemon needs for one run of its command."""
+    times: dict[str, list[float]] = {title: [] for title in daemons}
+    for _ in range(effort.rounds):
+        for title, pid in daemons.items():
+            before = cpu_ms(pid)
+            for _ in range(effort.starts):
+                time_start([*commands[title], "true"])
+            times[title].append((cpu_ms(pid) - before) / effort.starts)
     return {title: median(each) for title, each in times.items()}
 
 
@@ -194,7 +222,7 @@ def duration(milliseconds: float) -> str:
     return f"{milliseconds:.1f} ms"
 
 
-def report(starts: dict[str, float], passing: dict[str, Round], kills: dict[str, float]) -> None:
+def report(starts: dict[str, float], cpu: dict[str, float], passing: dict[str, Round], kills: dict[str, float]) -> None:
     after_kill = "from `kill -9` of the holder until the next job"
     print(f"| a command | a free lock around `true` | {after_kill} |\n|---|--:|--:|")
     for title, start in starts.items():
@@ -202,12 +230,51 @@ def report(starts: dict[str, float], passing: dict[str, Round], kills: dict[str,
     print(f"\n| Python | jobs a second | the longest wait | {after_kill} |\n|---|--:|--:|--:|")
     for title, (rate, wait) in passing.items():
         print(f"| {title} | {rate:.0f} | {duration(wait)} | {duration(kills[title])} |")
-    start_ratio = starts["`distrilock run`"] / starts["`flock`"]
-    print(f"\n`distrilock run` takes {start_ratio:.2f} times as long as `flock`.")
-    if theirs := passing["python-redis-lock"].jobs_per_second:
-        rate_ratio = passing["`distrilock.lock()`"].jobs_per_second / theirs
-        print(f"`distrilock.lock()` runs {rate_ratio:.2f} times as many jobs as python-redis-lock.")
+    print("\n| `distrilock run NAME true` | over TCP | over TLS | TLS : TCP |\n|---|--:|--:|--:|")
+    for title, times in ("the command's time", starts), ("the daemon's CPU time", cpu):
+        tcp, tls = times[RUN], times[RUN_OVER_TLS]
+        print(f"| {title} | {tcp:.2f} ms | {tls:.2f} ms | {tls / tcp:.2f} |")
+    print(f"\n{RUN} takes {starts[RUN] / starts['`flock`']:.2f} times as long as `flock`.")
+    for over in "", " over TLS":
+        if theirs := passing[f"python-redis-lock{over}"].jobs_per_second:
+            rate_ratio = passing[f"`distrilock.lock()`{over}"].jobs_per_second / theirs
+            print(f"`distrilock.lock()`{over} runs {rate_ratio:.2f} times as many jobs as python-redis-lock{over}.")
     print("No two jobs overlapped.")
+
+
+def start_servers(stack: ExitStack, programs: Path, parent: str) -> tuple[dict[str, list[str]], dict[str, int]]:
+    """Starts each server twice, for TCP and for TLS, and names them in the workers' environment.
+
+    Returns the start of each command line, and the process IDs of the daemons for ours."""
+
+    def directory() -> str:
+        return stack.enter_context(tempfile.TemporaryDirectory(dir=parent))
+
+    command = programs / "distrilock"
+    site = make_site(command, directory())
+    plain = launch_daemon(stack, programs / "distrilockd", directory())
+    secure = launch_daemon(stack, programs / "distrilockd", directory(), site)
+    flock = directory()
+    ca, cert, key = site.client
+    os.environ.update(
+        DISTRILOCK_SERVER=plain.address,
+        REDIS_PORT=str(start_redis(stack, directory())),
+        LOCK_FILE=f"{flock}/python",
+        TLS_SERVER=secure.address,
+        TLS_REDIS_PORT=str(start_redis(stack, directory(), site)),
+        TLS_CA=ca,
+        TLS_CERT=cert,
+        TLS_KEY=key,
+    )
+    over_tls = ["--server", secure.address, "--ca", ca, "--cert", cert, "--key", key]
+    commands = {
+        RUN_OVER_TLS: [str(command), *over_tls, "run", "command"],
+        "`etcdctl lock` over TLS": [*etcdctl(start_etcd(stack, directory(), site), site), "lock", "command", "--"],
+        RUN: [str(command), "run", "command"],
+        "`etcdctl lock`": [*etcdctl(start_etcd(stack, directory())), "lock", "command", "--"],
+        "`flock`": ["flock", f"{flock}/command"],
+    }
+    return commands, {RUN: plain.pid, RUN_OVER_TLS: secure.pid}
 
 
 def main() -> None:
@@ -236,25 +303,16 @@ def main() -> None:
             parser.error(f"{programs} does not contain {name}")
     effort = QUICK if options.quick else FULL
     with ExitStack() as stack:
-        ours, redis, etcd, flock = (
-            stack.enter_context(tempfile.TemporaryDirectory(dir=options.directory)) for _ in range(4)
-        )
         os.environ["PYTHONPATH"] = str(options.library)
-        os.environ["DISTRILOCK_SERVER"] = start_daemon(stack, programs / "distrilockd", ours)
-        os.environ["REDIS_PORT"] = str(start_redis(stack, redis))
-        os.environ["LOCK_FILE"] = f"{flock}/python"
-        commands = {
-            "`distrilock run`": [str(programs / "distrilock"), "run", "command"],
-            "`etcdctl lock`": ["etcdctl", "--endpoints", start_etcd(stack, etcd), "lock", "command", "--"],
-            "`flock`": ["flock", f"{flock}/command"],
-        }
+        commands, daemons = start_servers(stack, programs, options.directory)
         print("measuring the start of a command", file=sys.stderr)
         starts = measure_starts(commands, effort)
+        cpu = measure_daemons(commands, daemons, effort)
         print(f"measuring {COMPETITORS} processes on one lock", file=sys.stderr)
         passing = measure_passing(effort)
         print("measuring the time after kill -9", file=sys.stderr)
         kills = measure_kills(commands, effort)
-    report(starts, passing, kills)
+    report(starts, cpu, passing, kills)
 
 
 if __name__ == "__main__":

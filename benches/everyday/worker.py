@@ -6,7 +6,8 @@
 | `hold` | It keeps the lock, and prints `works` every millisecond until it is killed. |
 | `follow` | It prints `asks`, waits for the lock, and prints `follows`. |
 
-The library `none` takes no lock, for a worker that runs under a command such as flock(1)."""
+The library `none` takes no lock, for a worker that runs under a command such as flock(1).
+With the suffix `-tls`, a library connects with the files in TLS_CA, TLS_CERT and TLS_KEY."""
 
 from __future__ import annotations
 
@@ -19,6 +20,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
+from typing import Any
 
 WORK_SECONDS = 0.005
 
@@ -37,17 +39,32 @@ def flocked(descriptor: int) -> Iterator[None]:
         fcntl.flock(descriptor, fcntl.LOCK_UN)
 
 
+def redis_client(library: str) -> Any:
+    # A waiter of python-redis-lock gets no reply until the lock is free, so reads must not time out.
+    connect = partial(importlib.import_module("redis").Redis, host="127.0.0.1", socket_timeout=None)
+    if not library.endswith("-tls"):
+        return connect(port=int(os.environ["REDIS_PORT"]))
+    return connect(
+        port=int(os.environ["TLS_REDIS_PORT"]),
+        ssl=True,
+        ssl_ca_certs=os.environ["TLS_CA"],
+        ssl_certfile=os.environ["TLS_CERT"],
+        ssl_keyfile=os.environ["TLS_KEY"],
+    )
+
+
 def lock_of(library: str) -> NewLock:
     if library == "none":
         return nullcontext
     if library == "fcntl":
         return partial(flocked, os.open(os.environ["LOCK_FILE"], os.O_RDWR | os.O_CREAT))
-    if library == "distrilock":
+    if library == "distrilock-tls":
+        for name in "SERVER", "CA", "CERT", "KEY":
+            os.environ[f"DISTRILOCK_{name}"] = os.environ[f"TLS_{name}"]
+    if library.startswith("distrilock"):
         return partial(importlib.import_module("distrilock").lock, library, wait=60)
-    # A waiter of python-redis-lock gets no reply until the lock is free, so reads must not time out.
-    port = int(os.environ["REDIS_PORT"])
-    client = importlib.import_module("redis").Redis(host="127.0.0.1", port=port, socket_timeout=None)
-    if library == "redis-py":
+    client = redis_client(library)
+    if library.startswith("redis-py"):
         return partial(client.lock, library, timeout=EXPIRY_SECONDS)
     return partial(importlib.import_module("redis_lock").Lock, client, library, expire=EXPIRY_SECONDS)
 
