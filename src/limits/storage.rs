@@ -61,3 +61,7 @@ pub(crate) const MARK_WAIT_MS_MAX: u64 = 500;
 /// [`MARK_WAIT_MS_MAX`]. The process that has the mark may be paused. Waiting requests keep trying,
 /// and must not keep the threads from others for as long as that lasts.
 pub(crate) const MARK_WAIT_MS_MIN: u64 = 10;
+
+/// How many turns with a busy lock end in a pause, although no other process is seen to open its
+/// file. They take a second, and serve a process that was waiting before the watch began.
+pub(crate) const PAUSES_BEFORE_PRIVATE: u8 = 10;

@@ -3,6 +3,7 @@
 mod access;
 mod bad_input;
 mod boards;
+mod busy_lock;
 mod cleaners;
 mod clock_steps;
 mod deadlocks;

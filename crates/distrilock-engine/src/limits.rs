@@ -8,7 +8,11 @@ pub const SHARDS: usize = 16;
 /// milliseconds.
 pub const TURN_MS: u64 = 100;
 
-/// How long a daemon leaves a name alone after [`TURN_MS`], in milliseconds. That is enough for
+/// How often a turn is extended by [`TURN_MS`] while no other process is seen to use the file. One
+/// that is not seen thus gets a chance each second, and the lock is idle for 1 % of the time.
+pub(crate) const TURN_EXTENSIONS_MAX: u8 = 9;
+
+/// How long a daemon leaves a name alone after its turn, in milliseconds. That is enough for
 /// other daemons, which try again after [`RETRY_MS_MIN`] when few names are contended.
 pub const YIELD_MS: u64 = 10;
 

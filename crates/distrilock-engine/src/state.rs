@@ -2,11 +2,14 @@
 //! next try has to wait ([`Contention`]), whether its file is kept for the next acquire
 //! ([`Linger`]), and whether one was left behind ([`Leftover`]).
 
-use crate::limits::{DELETE_DOUBLINGS_MAX, DELETE_MS_MAX, DISTURBED_MAX, DISTURBED_MS_MAX, LINGER_TICKS};
+use crate::limits::{
+    DELETE_DOUBLINGS_MAX, DELETE_MS_MAX, DISTURBED_MAX, DISTURBED_MS_MAX, LINGER_TICKS, TURN_EXTENSIONS_MAX,
+};
 use crate::time::{Millis, Moment};
 
 /// The daemon's turn with a name that it passes on among its own sessions, so that it does not keep
-/// other daemons out.
+/// other daemons out. A running turn may be extended when its timer expires, and then stays
+/// `Running`.
 ///
 /// ```text
 ///           lock passed on             timer
@@ -23,7 +26,7 @@ pub(crate) enum Quantum {
     #[default]
     Rested,
     /// The lock is being passed on; the timer is armed.
-    Running,
+    Running { extensions: u8 },
     /// The file was unlocked in the meantime, which gave others their chance; the timer is armed.
     Broken,
     /// The time is up: at the next release the file is unlocked although sessions wait.
@@ -39,7 +42,18 @@ impl Quantum {
         if *self != Self::Rested {
             return false;
         }
-        *self = Self::Running;
+        *self = Self::Running { extensions: 0 };
+        true
+    }
+
+    /// Returns whether the turn goes on. The caller then has to arm the timer again.
+    #[must_use]
+    pub(crate) fn extend(&mut self) -> bool {
+        let Self::Running { extensions } = self else { return false };
+        if *extensions >= TURN_EXTENSIONS_MAX {
+            return false;
+        }
+        *extensions += 1;
         true
     }
 
@@ -53,7 +67,7 @@ impl Quantum {
     /// yield to them.
     pub(crate) fn file_unlocked(&mut self) {
         *self = match *self {
-            Self::Running => Self::Broken,
+            Self::Running { .. } => Self::Broken,
             Self::Over => Self::Rested,
             turn => turn,
         };
@@ -69,7 +83,7 @@ impl Quantum {
     /// A late timer changes nothing.
     pub(crate) fn timer_expired(&mut self) {
         *self = match *self {
-            Self::Running | Self::Over => Self::Over,
+            Self::Running { .. } | Self::Over => Self::Over,
             Self::Rested | Self::Broken | Self::Yielding => Self::Rested,
         };
     }

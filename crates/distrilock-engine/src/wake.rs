@@ -10,9 +10,12 @@ use crate::admission::Admission;
 use crate::asker::Asker;
 use crate::context::Context;
 use crate::engine::Engine;
+use crate::file::File;
+use crate::limits::TURN_MS;
 use crate::message::{Effect, RemoteWaiter, Timer};
 use crate::pool::Pool;
-use crate::state::Contention;
+use crate::state::{Contention, Quantum};
+use crate::time::Millis;
 
 impl<F> Engine<F> {
     /// The engine never cancels a timer, so the name's record may have changed or gone since the
@@ -56,6 +59,31 @@ impl<F> Engine<F> {
                 self.settle(&mut self.about(name, effects));
             }
         }
+    }
+
+    /// Lets this daemon's turn with a name go on when [`Timer::Quantum`] has expired, if no other
+    /// process has a use for a pause. If this returns false, the caller has to report the timer as
+    /// [`Input::Elapsed`](crate::Input::Elapsed).
+    ///
+    /// `is_private` is called with the locked file, and returns whether only this daemon uses it. A
+    /// wrong answer only delays other processes, since a turn has a limited number of extensions.
+    pub fn try_extend_turn(
+        &mut self,
+        name: &LockName,
+        effects: &mut Vec<Effect<F>>,
+        is_private: impl FnOnce(&mut F) -> bool,
+    ) -> bool {
+        let Some(record) = self.records.get_mut(name) else { return false };
+        let Quantum::Running { .. } = record.turn else { return false };
+        let File::Locked(file, _) = &mut record.file else { return false };
+        if !is_private(file) {
+            return false;
+        }
+        let is_extended = record.turn.extend();
+        if is_extended {
+            self.about(name, effects).arm_turn(Millis(TURN_MS));
+        }
+        is_extended
     }
 
     /// The kernel does not report when another process's lock becomes free, so these names are

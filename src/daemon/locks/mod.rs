@@ -59,7 +59,7 @@ use crate::daemon::telemetry::Telemetry;
 use crate::limits;
 use crate::settings::Settings;
 use distrilock_engine::limits::SHARDS;
-use distrilock_engine::{Admission, Config, Effect, Input, Outcome, Pace, SessionId, Taken};
+use distrilock_engine::{Admission, Config, Effect, Input, Outcome, Pace, SessionId, Taken, Timer};
 use distrilock_protocol::name::LockName;
 pub(crate) use draining::Drain;
 pub(crate) use fast_path::Fencing;
@@ -261,6 +261,13 @@ impl Locks {
         // granted.
         if let Input::Stalled { name, .. } = &input
             && !self.storage.threads.is_stalled(name)
+        {
+            return;
+        }
+        // A pause after a turn is for other processes. Without any, it would only leave the lock
+        // idle.
+        if let Input::Elapsed(Timer::Quantum(name)) = &input
+            && engine.try_extend_turn(name, effects, |file| self.storage.lock_dir.check_is_private(file))
         {
             return;
         }

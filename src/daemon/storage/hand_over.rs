@@ -46,7 +46,7 @@ impl OpenFile {
             lost,
             is_on_ceph: _,
             locked_at: _,
-            block: _,
+            extras: _,
             listing,
         } = self;
         // These two protect the holders if this process dies: the keeper keeps the file locked, and
@@ -99,7 +99,7 @@ impl LockDirectory {
             lost,
             is_on_ceph,
             locked_at: Moment::BOOT,
-            block: None,
+            extras: None,
             listing: None,
         };
         // The holders keep working, and need protection in case this process dies. So its keeper

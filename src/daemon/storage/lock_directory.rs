@@ -17,6 +17,7 @@ use super::file_id::FileId;
 use super::last_used::LastUsed;
 use super::mount::Mount;
 use super::network::Network;
+use super::open_watch::OpenWatcher;
 use super::roster::state::Roster;
 use super::withheld::Withheld;
 use crate::base::host::boot_id;
@@ -34,6 +35,7 @@ pub(crate) struct LockDirectory {
     /// The names that are not granted for a while after a crash that the roster does not cover.
     pub(super) withheld: Withheld,
     pub(crate) last_used: LastUsed,
+    pub(super) open_watcher: OpenWatcher,
 }
 
 impl LockDirectory {
@@ -70,6 +72,7 @@ impl LockDirectory {
             roster: Roster::default(),
             withheld: Withheld::default(),
             last_used: LastUsed::default(),
+            open_watcher: OpenWatcher::default(),
         }
     }
 

@@ -13,6 +13,7 @@ use nix::sys::stat::{FileStat, Mode as Permissions, SFlag, fstat, lstat};
 use super::cleaners::{STICKY, make_sticky};
 use super::file_id::FileId;
 use super::ofd_lock;
+use super::open_watch::OpenWatch;
 use super::ranges::{ALL, ByteRange, lowered, raised};
 use super::roster::listing::Listing;
 use crate::daemon::storage::keeper_tag::{Kept, KeptUntilDropped, keep};
@@ -64,10 +65,18 @@ pub(crate) struct OpenFile {
     /// On a local file system: the moment at which the file was locked. It is [`Moment::BOOT`] if
     /// the previous process of the daemon locked the file.
     pub(super) locked_at: Moment,
-    /// On a local file system: the fences that this process has reserved in the file.
-    pub(super) block: Option<Box<Block>>,
+    pub(super) extras: Option<Box<LocalExtras>>,
     /// The name's entry in the roster of names in use, from its first grant on.
     pub(super) listing: Option<Listing>,
+}
+
+/// What only some files on a local file system need. It is boxed to keep [`OpenFile`] small.
+#[derive(Debug, Default)]
+pub(super) struct LocalExtras {
+    /// The fences that this process has reserved in the file.
+    pub(super) block: Option<Block>,
+    /// The watch for other processes, once the lock has been busy.
+    pub(super) open_watch: Option<OpenWatch>,
 }
 
 /// Slot numbers in ascending order. The list is boxed twice so that it takes the room of one
@@ -207,7 +216,7 @@ impl OpenFile {
             lost: false,
             is_on_ceph: false,
             locked_at: Moment::BOOT,
-            block: None,
+            extras: None,
             listing: None,
         })
     }

@@ -24,6 +24,7 @@
 //! - [`keeper_tag`] tells the [keeper](distrilock_keeper) which descriptors to hold if the daemon
 //!   dies.
 //! - `collect` deletes unused lock files, and `cleaners` protects used ones from systemd-tmpfiles.
+//! - `open_watch` finds out whether other processes use a busy lock file.
 //! - `lock_query`, `members_in_use`, `probes` and [`trial_lock`] answer questions of the pools, the
 //!   health checks and the doctor.
 //!
@@ -63,6 +64,7 @@ mod members_in_use;
 pub(crate) mod mount;
 pub(crate) mod network;
 mod ofd_lock;
+mod open_watch;
 mod perform;
 mod pool;
 mod probes;

@@ -11,6 +11,7 @@ use super::local::LocalExecutor;
 use super::lock_directory::LockDirectory;
 use super::lock_file::{OpenFile, Performed};
 use super::network::executor::NetworkExecutor;
+use super::open_watch::OpenWatch;
 use super::pool::Search;
 use super::roster;
 use distrilock_engine::fault::{Fault, Operation};
@@ -84,6 +85,15 @@ impl LockDirectory {
                     performed.outcome = refusal;
                 }
             }
+            // Another process has the lock, even if the watch has not seen it open the file.
+            Outcome::Refused | Outcome::Disagrees(_) => {
+                if let Some(file) = &performed.file
+                    && let Some(extras) = &file.extras
+                    && let Some(watch) = &extras.open_watch
+                {
+                    watch.end();
+                }
+            }
             Outcome::Peeked { locked: false } => {
                 performed.outcome = match roster::admit(self, name, None) {
                     Ok(is_free) => Outcome::Peeked { locked: !is_free },
@@ -93,6 +103,23 @@ impl LockDirectory {
             _ => {}
         }
         performed
+    }
+
+    /// Returns whether only this daemon uses a lock file, so that its turn with the lock need not
+    /// end. Call it each time that a turn is due to end. The first call begins to watch the file.
+    pub(crate) fn check_is_private(&self, file: &mut OpenFile) -> bool {
+        // The kernel does not report what other hosts open.
+        if self.network().is_some() {
+            return false;
+        }
+        let extras = file.extras.get_or_insert_default();
+        if extras.open_watch.is_none() {
+            match self.open_watcher.watch(file.path.as_bytes()) {
+                Ok(watch) => extras.open_watch = Some(watch),
+                Err(errno) => tracing::trace!("a busy lock file is not watched: {errno}"),
+            }
+        }
+        extras.open_watch.as_mut().is_some_and(OpenWatch::check_is_private)
     }
 
     /// A lock that this takes must not be granted yet: the caller still has to check whether

@@ -23,6 +23,12 @@ pub struct OpenFile {
 
 impl OpenFile {
     pub(crate) fn open(inode: InodeRef, flags: i32, proc_path: Option<String>) -> Fd {
+        let watchers = std::mem::take(&mut inode.borrow_mut().open_watchers);
+        for (watcher, watch) in watchers {
+            if let Some(watcher) = watcher.upgrade() {
+                watcher.deliver(&watch.to_ne_bytes(), Vec::new());
+            }
+        }
         let (id, position, was_lost) = (unique_number(), Cell::new(0), Cell::new(false));
         descriptor::open(Object::File(Rc::new(Self { id, inode, flags, position, was_lost, proc_path })))
     }

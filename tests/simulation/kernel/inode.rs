@@ -69,6 +69,9 @@ pub(crate) struct Inode {
     pub(crate) listener: Weak<Socket>,
     /// The inotify instances that learn of closed files in this directory.
     pub(crate) watchers: Vec<Weak<Socket>>,
+    /// The inotify instances that learn when this file is next opened, with their watch
+    /// descriptors.
+    pub(crate) open_watchers: Vec<(Weak<Socket>, i32)>,
 }
 
 pub(crate) type InodeRef = Rc<RefCell<Inode>>;

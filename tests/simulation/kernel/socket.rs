@@ -8,6 +8,7 @@ use std::rc::{Rc, Weak};
 use std::task::Waker;
 
 use crate::descriptor::{self, Fd, Object};
+use crate::inode::unique_number;
 use crate::libc::S_IFSOCK;
 use crate::path::At;
 use crate::thread::{WaitQueue, maybe_preempt};
@@ -80,6 +81,14 @@ pub fn listen(fd: Fd, path: &Path) -> Result<()> {
 pub fn watch_closes(fd: Fd, directory: &Path) -> Result<()> {
     At::root(directory).resolve()?.borrow_mut().watchers.push(Rc::downgrade(&socket(fd)?));
     Ok(())
+}
+
+/// inotify_add_watch(2), for the next time that a file is opened. The event is the watch
+/// descriptor, which this returns.
+pub fn watch_next_open(fd: Fd, file: &Path) -> Result<i32> {
+    let watch = i32::try_from(unique_number()).expect("a run is short");
+    At::root(file).resolve()?.borrow_mut().open_watchers.push((Rc::downgrade(&socket(fd)?), watch));
+    Ok(watch)
 }
 
 /// connect(2), by root.

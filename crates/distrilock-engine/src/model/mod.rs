@@ -18,8 +18,11 @@
 //!   name does not wait, not even behind others: it is refused at once.
 //! - **M7** No free lock keeps a waiter: whatever other daemons have said, once they say no more,
 //!   letting time pass answers a waiting request.
+//! - **M8** Sessions that pass the lock round do not keep the contender out: it gets the lock after
+//!   one period of the turn's timer if the daemon sees it, and after ten if not (`turns`).
 
 mod pools;
+mod turns;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
@@ -329,6 +332,8 @@ enum Action {
     DaemonLeavesFile,
     HandOver,
     Elapse(Timer),
+    /// The turn's timer expires, and the daemon sees no other process that uses the file.
+    ElapseUnseen,
     Hint,
     RemoteWaiter(bool),
     Silence,
@@ -536,6 +541,7 @@ impl World {
                 }
                 self.input(Input::Elapsed(timer.clone()));
             }
+            Action::ElapseUnseen => self.end_period(turns::Contender::Unseen),
             Action::Hint => self.input(Input::Hint(name())),
             Action::RemoteWaiter(waits) => self.input(Input::RemoteWaiter(name(), waits.then_some(RIVAL))),
             Action::Silence => {

@@ -89,7 +89,7 @@ impl OpenFile {
 
         // A block of reserved fences needs no write. It is valid only while the file still has its
         // highest number: another daemon that takes a fence writes a higher one.
-        if let Some(block) = &mut self.block
+        if let Some(block) = self.block()
             && let Some(fence) = block.take(last)
         {
             return CallResult::Fence(fence);
@@ -101,7 +101,7 @@ impl OpenFile {
         }
         // The directory's mark is raised first, so that it covers these fences even if the lock
         // file is lost.
-        let previous_block = self.block.take().map(|block| *block);
+        let previous_block = self.extras.as_mut().and_then(|extras| extras.block.take());
         let fence_count = Block::count_after(previous_block, last);
         let reservation = match mark.reserve(last, fence_count, &self.path) {
             Ok(reservation) => reservation,
@@ -113,7 +113,7 @@ impl OpenFile {
         mark.witness.observe(&self.path, last, reservation);
         // A block relies on the lock, and a file server may take a lock away unnoticed.
         if mark.is_local() {
-            self.block = Some(Box::new(Block::new(reservation, previous_block, last)));
+            self.extras.get_or_insert_default().block = Some(Block::new(reservation, previous_block, last));
         }
         CallResult::Fence(reservation.first)
     }
@@ -136,7 +136,7 @@ impl OpenFile {
     /// After `None`, the caller falls back to the full file operation. The file may have been left
     /// locked then.
     pub(crate) fn try_fast_fence(&mut self, now: Moment) -> Option<u64> {
-        let has_reserved_fence = self.block.as_ref().is_some_and(|block| block.has_more());
+        let has_reserved_fence = self.block().is_some_and(|block| block.has_more());
         if !has_reserved_fence {
             return None;
         }
@@ -153,8 +153,12 @@ impl OpenFile {
         // The file is read under the lock. If another daemon has taken a fence since the block was
         // reserved, the number has changed, and the block gives nothing.
         let last = self.cached_fence();
-        let block = self.block.as_mut()?;
+        let block = self.block()?;
         block.take(last)
+    }
+
+    fn block(&mut self) -> Option<&mut Block> {
+        self.extras.as_mut()?.block.as_mut()
     }
 
     /// Locks an unlocked file exclusively for the fast path, and returns the next of the fences

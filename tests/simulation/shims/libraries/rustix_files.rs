@@ -142,8 +142,17 @@ pub mod fs {
             Ok(OwnedFd(socket::create()))
         }
 
-        pub fn add_watch(events: impl AsFd, directory: &Path, _: WatchFlags) -> Result<()> {
-            converted(socket::watch_closes(events.as_raw_fd(), directory))
+        pub fn add_watch(events: impl AsFd, path: &Path, flags: WatchFlags) -> Result<i32> {
+            if flags.contains(WatchFlags::OPEN) {
+                return converted(socket::watch_next_open(events.as_raw_fd(), path));
+            }
+            converted(socket::watch_closes(events.as_raw_fd(), path))?;
+            Ok(0)
+        }
+
+        /// The watch may still deliver its one event, as a real one may have queued it.
+        pub fn remove_watch(_: impl AsFd, _: i32) -> Result<()> {
+            Ok(())
         }
 
         pub struct Reader(RawFd);
@@ -164,6 +173,10 @@ pub mod fs {
         }
 
         impl Event {
+            pub fn wd(&self) -> i32 {
+                i32::from_ne_bytes(*self.0.first_chunk().expect("an event has 256 bytes"))
+            }
+
             pub fn file_name(&self) -> Option<&CStr> {
                 CStr::from_bytes_until_nul(&self.0).ok()
             }
