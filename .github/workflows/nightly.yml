@@ -33,7 +33,7 @@ jobs:
           - mutations
           - soak
           - fight releases clients omissions models fuzz tls years readme
-          - nfs three-hosts ceph
+          - nfs three-hosts standby ceph
           - package systemd turns benchmarks
           - release kubernetes install arm64 rebuild
     steps:

@@ -125,8 +125,7 @@ fn in_hosts(text: &str, host: &str) -> Vec<IpAddr> {
 fn getent(database: &str, key: &str) -> io::Result<Vec<u8>> {
     // glibc's getent would take such a key for an option, but Alpine's takes `--` for a key.
     let end_of_options = if key.starts_with('-') { Some("--") } else { None };
-    // Standard input is a pipe, since the daemon's units may not open /dev/null
-    // (DevicePolicy=strict).
+    // Standard input is a pipe, since a unit can forbid opening /dev/null (DevicePolicy=strict).
     let output = Command::new("getent").arg(database).args(end_of_options).arg(key).stdin(Stdio::piped()).output();
     output.map(|output| output.stdout).or_else(nothing_if_absent)
 }
