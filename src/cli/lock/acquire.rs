@@ -305,9 +305,10 @@ impl LastDaemon {
         let Some(id) = &client.welcome().directory_id else { return };
         let previous = self.directory.replace(id.clone());
         if previous.is_some_and(|last| last != *id) {
+            // The ID of a local directory changes with the boot of its host.
             output::message(&escaped(&format!(
-                "the daemon at {} has another lock directory than the daemon that was asked before, so others may hold the same lock \
-                 there; name only servers of one directory",
+                "the daemon at {} has another lock directory than the daemon that was asked before, unless that one's host has \
+                 rebooted or a standby has taken over; name only servers of one directory, or others may hold the same lock",
                 client.server()
             )));
         }
