@@ -1,5 +1,7 @@
 //! Situations that only root can set up: small and read-only file systems under the lock directory,
-//! and hosts that are cut off. They run only when they are named, as in labs/run.
+//! and hosts that are cut off or lose power. They run only when they are named, as in labs/run.
+
+mod standby;
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
