@@ -26,8 +26,8 @@ pub(crate) const KERNEL: &str = "kernel";
 pub(crate) const HEADS: &str = "heads";
 
 /// The pages whose commands are used, unchanged.
-pub(crate) const CEPHFS: &str = include_str!("../../docs/operating/cephfs.md");
-const NFS_HEADS: &str = include_str!("../../docs/operating/nfs-heads.md");
+pub(crate) const CEPHFS: &str = include_str!("../../docs/several-daemons/cephfs.md");
+const NFS_HEADS: &str = include_str!("../../docs/several-daemons/nfs-heads.md");
 
 /// A block of commands on a page, counted from 0.
 pub(crate) fn commands(page: &'static str, number: usize) -> &'static str {

@@ -1,4 +1,4 @@
-//! Two NFS servers in front of the cluster, with the files of docs/operating/nfs-heads.md:
+//! Two NFS servers in front of the cluster, with the files of docs/several-daemons/nfs-heads.md:
 //! keepalived gives one of them the address that the hosts mount, and starts and kills nfs-ganesha.
 
 use std::fs;

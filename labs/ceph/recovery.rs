@@ -1,4 +1,4 @@
-//! What the files of docs/operating/nfs-heads.md have to get right without an administrator.
+//! What the files of docs/several-daemons/nfs-heads.md have to get right without an administrator.
 
 use std::thread;
 use std::time::{Duration, Instant};

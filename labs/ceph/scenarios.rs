@@ -388,8 +388,8 @@ fn parted_heads(server: &Server, report: &Report) {
     recovery::grants_again(&left, report);
 }
 
-/// Two booted hosts, on which somebody follows docs/operating/cephfs.md: its commands and the files
-/// of the package, all unchanged.
+/// Two booted hosts, on which somebody follows docs/several-daemons/cephfs.md: its commands and the
+/// files of the package, all unchanged.
 fn page(server: &Server, report: &Report) {
     sh("cp -a /lab/package/. / && modprobe overlay && mount -t cgroup2 cgroup2 /sys/fs/cgroup");
     // Before the package: here, before systemd makes its user.

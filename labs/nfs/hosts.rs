@@ -112,7 +112,7 @@ impl Server {
         on_server("rpc.nfsd 0");
     }
 
-    /// From now on the server grants no delegations, as docs/operating/nfs.md wants it.
+    /// From now on the server grants no delegations, as docs/several-daemons/nfs.md wants it.
     pub(crate) fn refuses_delegations(&self) {
         on_server("echo 0 > /proc/sys/fs/leases-enable");
     }

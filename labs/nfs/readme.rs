@@ -1,5 +1,5 @@
-//! The lines of docs/operating/nfs.md for hosts without the package, run unchanged on two hosts,
-//! except for the replacements in `fit`.
+//! The lines of docs/several-daemons/nfs.md for hosts without the package, run unchanged on two
+//! hosts, except for the replacements in `fit`.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -11,17 +11,17 @@ use distrilock_testing::eventually;
 use crate::hosts::{Host, Server};
 use crate::report::Report;
 
-const MANUAL: &str = include_str!("../../docs/operating/nfs.md");
+const MANUAL: &str = include_str!("../../docs/several-daemons/nfs.md");
 
 /// The lines of the section that mount, examine and serve; and the one that is refused.
 fn lines_of_the_manual() -> ([&'static str; 3], &'static str) {
     let section = MANUAL.split("\n## ").find(|part| part.starts_with("Without the package\n"));
-    let section = section.expect("docs/operating/nfs.md has the section");
+    let section = section.expect("docs/several-daemons/nfs.md has the section");
     let lines: Vec<&str> = section.lines().filter_map(|line| line.strip_prefix("    ")).collect();
     let lines: [&str; 3] =
-        lines.try_into().unwrap_or_else(|lines| panic!("docs/operating/nfs.md has other lines: {lines:?}"));
+        lines.try_into().unwrap_or_else(|lines| panic!("docs/several-daemons/nfs.md has other lines: {lines:?}"));
     let refused = section.split('`').find(|part| part.starts_with("distrilock run "));
-    (lines, refused.expect("docs/operating/nfs.md says what is refused"))
+    (lines, refused.expect("docs/several-daemons/nfs.md says what is refused"))
 }
 
 /// A line with the lab's addresses in place of the manual's names: the server, whose export is one

@@ -1,6 +1,7 @@
 //! Three booted hosts, each with systemd as its first process, on which somebody follows
-//! docs/three-hosts.md and docs/operating/nfs.md: their commands, the files of systemd/examples/nfs
-//! and the package's units. Only addresses and the two restarts in `STAND_INS` are replaced.
+//! docs/several-daemons/setup.md and docs/several-daemons/nfs.md: their commands, the files of
+//! systemd/examples/nfs and the package's units. Only addresses and the two restarts in `STAND_INS`
+//! are replaced.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,8 +24,8 @@ use crate::report::Report;
 use crate::singleton;
 
 const MANUAL: [&str; 3] = [
-    "/usr/share/doc/distrilock/docs/three-hosts.md",
-    "/usr/share/doc/distrilock/docs/operating/nfs.md",
+    "/usr/share/doc/distrilock/docs/several-daemons/setup.md",
+    "/usr/share/doc/distrilock/docs/several-daemons/nfs.md",
     "/usr/share/doc/distrilock/docs/concepts/queue.md",
 ];
 

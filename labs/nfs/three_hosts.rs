@@ -1,5 +1,6 @@
-//! A new user follows docs/three-hosts.md on three booted hosts, with the Debian package and cron.
-//! Every `sh` block of the page runs as written, except for the two commands in [`STAND_INS`].
+//! A new user follows docs/several-daemons/setup.md on three booted hosts, with the Debian package
+//! and cron. Every `sh` block of the page runs as written, except for the two commands in
+//! [`STAND_INS`].
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -17,7 +18,7 @@ use crate::report::Report;
 
 pub(crate) const NAME: &str = "three-hosts";
 
-const PAGE: &str = include_str!("../../docs/three-hosts.md");
+const PAGE: &str = include_str!("../../docs/several-daemons/setup.md");
 
 /// The machine has no network for `apt-get update`; Debian's packages are in its image already. The
 /// file server has no systemd, so the lab runs the commands of nfs-server.service itself.
@@ -45,7 +46,7 @@ pub(crate) fn add_package(folder: &Path) {
 pub(crate) fn follow(server: &Server, report: &Report) {
     let blocks = blocks();
     let [nfs, delegations, export, install, mount, hold, refused, wait, job, look] = &blocks[..] else {
-        panic!("docs/three-hosts.md has other blocks: {blocks:?}")
+        panic!("docs/several-daemons/setup.md has other blocks: {blocks:?}")
     };
     let hosts = boot(server, report);
 

@@ -122,7 +122,7 @@ fn series(daemon: &Daemon) -> Vec<Value> {
 fn only_jobs_in_trouble_alert() {
     let daemon = Daemon::setup().tcp("127.0.0.1:0").flag("--open", "--no-board").start();
     let mut host = V1::connect(&daemon.tcp());
-    let manual = include_str!("../../docs/reference/distrilock.md");
+    let manual = include_str!("../../docs/reference/scheduled-jobs.md");
     let mut expected = Vec::new();
     for (job, options, gap_ms) in schedules() {
         assert!(!options.contains("--late-after") || manual.contains(options), "the manual lacks {options}");

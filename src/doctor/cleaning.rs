@@ -34,7 +34,7 @@ pub(super) fn examine(directory: &Path) -> Option<Finding> {
     const WHY: &str = "a deleted lock file lets a second holder in, and fences and settings are files too; daemons \
                        keep out only systemd-tmpfiles, only while they run, and not on every file system";
     const REMEDY: &str = "use a directory that nothing cleans, such as /var/lib/distrilock \
-                          (docs/reference/file-systems.md)";
+                          (docs/several-daemons/file-systems.md)";
     let found = cleaner_of(&ancestors_on_device(directory), &parse(&configuration()))?;
     Some(Finding::unknown("cleaning", WHY, found, REMEDY))
 }

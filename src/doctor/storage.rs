@@ -116,7 +116,7 @@ fn reboots(directory: &Path) -> Option<Finding> {
 }
 
 /// Recognizes a cloud's file service by the server's name, and says what to know about it
-/// (docs/reference/file-systems.md).
+/// (docs/several-daemons/file-systems.md).
 fn cloud_service(source: &str) -> Option<&'static str> {
     let server = source.split(":/").next()?;
     let known = [
@@ -230,7 +230,7 @@ fn nfs_servers(directory: &Path, mount: &Mount) -> Option<Finding> {
             CHECK,
             WHY,
             format!("{server} exports a CephFS, and the host {} uses {}", other.node, other.server),
-            "if these are two servers, mount the address that moves between them on every host (docs/operating/nfs-heads.md)",
+            "if these are two servers, mount the address that moves between them on every host (docs/several-daemons/nfs-heads.md)",
         ),
     })
 }
@@ -239,7 +239,7 @@ fn nfs_servers(directory: &Path, mount: &Mount) -> Option<Finding> {
 fn owners(directory: &Path, mount: &Mount) -> Finding {
     const WHY: &str = "every host has to be able to read and write the lock files that one host's daemon creates";
     const REMEDY: &str = "give the daemons the same user or group number on all hosts and the directory mode 2770, or export \
-                          it with all_squash,anonuid=,anongid= (docs/operating/nfs.md)";
+                          it with all_squash,anonuid=,anongid= (docs/several-daemons/nfs.md)";
     let Ok(metadata) = fs::metadata(directory) else {
         return Finding::wrong("owners", WHY, "the directory's mode cannot be read", REMEDY);
     };

@@ -103,7 +103,7 @@ fn converted(script: &str) -> String {
 /// Whoever names a replacement for `flock 9` prints the whole line, with its `|| exit`.
 #[test]
 fn every_place_prints_the_same_line() {
-    let manual = include_str!("../../docs/reference/distrilock.md");
+    let manual = include_str!("../../docs/reference/scripts.md");
     let mut texts = vec![GUIDE.to_owned(), manual.to_owned()];
     for arguments in [&["run", "9"][..], &["lock", "--help"], &["lock", "-h"], &["help", "scripts"]] {
         let run = ended(command("", arguments));

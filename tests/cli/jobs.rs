@@ -133,8 +133,8 @@ fn one_runs_and_the_others_join() {
 #[test]
 fn mail_from_cron() {
     let daemon = Daemon::start();
-    let manual = include_str!("../../docs/reference/distrilock.md");
-    let (_, chapter) = manual.split_once("\n### Mail from cron\n").expect("the manual has it");
+    let manual = include_str!("../../docs/reference/scheduled-jobs.md");
+    let (_, chapter) = manual.split_once("\n## Mail from cron\n").expect("the manual has it");
     let line =
         chapter.lines().find_map(|line| line.strip_prefix("    0 3 * * *  root  ")).expect("a line for a crontab");
     assert!(!line.contains('%'), "cron ends the command there");

@@ -50,7 +50,8 @@ fn options(help: &str) -> Vec<String> {
 /// An option is added, but the manual does not mention it.
 #[test]
 fn every_option_is_documented() {
-    let manual = page("reference/distrilock.md");
+    let pages = ["distrilock", "run", "scheduled-jobs", "pools", "scripts", "administration"];
+    let manual = pages.map(|name| page(&format!("reference/{name}.md"))).concat();
     let whole =
         |option: &str| manual.match_indices(option).any(|(at, _)| !manual[at + option.len()..].starts_with(['-', '_']));
     let mut seen = 0;
@@ -58,7 +59,7 @@ fn every_option_is_documented() {
         let help = ended(command("", &[&verb, "--help"]));
         assert_eq!(help.code(), 0);
         for option in options(&help.out).iter().filter(|option| *option != "--help") {
-            assert!(whole(option), "docs/reference/distrilock.md does not mention {option} of {verb}");
+            assert!(whole(option), "the reference does not mention {option} of {verb}");
             seen += 1;
         }
     }
@@ -101,7 +102,7 @@ fn options_stand_in_groups() {
     let groups = groups(&ended(command("", &["run", "--help"])).out);
     let headings: Vec<&str> = groups.iter().map(|(heading, _)| &**heading).collect();
     assert_eq!(headings, ["Options", "Lock options", "Command options", "Connection options"]);
-    let manual = page("reference/distrilock.md");
+    let manual = page("reference/run.md");
     let (_, section) = manual.split_once("\n## run\n").expect("the manual has it");
     // The first group has the everyday options, and then four that other verbs have too.
     let (everyday, general) = groups[0].1.split_at(groups[0].1.len() - 4);

@@ -145,7 +145,7 @@ fn nobody_to_ask() {
 #[test]
 fn without_a_guard() {
     let daemon = Daemon::start();
-    let manual = include_str!("../../docs/reference/distrilock.md");
+    let manual = include_str!("../../docs/reference/scripts.md");
     let lines = manual.lines().filter_map(|line| line.strip_prefix("    "));
     let lines: Vec<&str> = lines.filter(|line| line.contains("DISTRILOCK_FD")).collect();
     assert_eq!(lines.len(), 2, "the manual's lines are a question and an answer");

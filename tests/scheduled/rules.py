@@ -1,4 +1,4 @@
-"""The rules of scheduled jobs (docs/reference/distrilock.md), stated on the true runs.
+"""The rules of scheduled jobs (docs/reference/scheduled-jobs.md), stated on the true runs.
 
 Nothing here knows a file or a request. Each question has an `Answer`, which is yes, no, or open for
 a reason that README.md lists."""

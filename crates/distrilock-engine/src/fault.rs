@@ -267,13 +267,13 @@ fn system_remedy(errno: i32) -> &'static str {
         }
         (ErrorKind::PermissionDenied, _) => {
             "let the daemon's user read and write the lock directory and its files; on NFS, user numbers must agree between \
-             hosts, or the export must squash them (docs/operating/nfs.md)"
+             hosts, or the export must squash them (docs/several-daemons/nfs.md)"
         }
         (ErrorKind::ReadOnlyFilesystem, _) => "mount the lock directory's file system read-write",
         (ErrorKind::StorageFull, _) => "free space, or inodes, on the lock directory's file system",
         (ErrorKind::QuotaExceeded, _) => {
             "the file system's quota is used up: on some file servers that is one of locks and open files, so hold fewer \
-             locks on this host (docs/operating/nfs.md); otherwise raise the quota of the daemon's user"
+             locks on this host (docs/several-daemons/nfs.md); otherwise raise the quota of the daemon's user"
         }
         (ErrorKind::FileTooLarge, _) => "raise the limit of file sizes (LimitFSIZE= of the service, or ulimit -f)",
         (_, EMFILE | ENFILE) => "raise the limit of open files (LimitNOFILE= of the service)",
@@ -285,7 +285,7 @@ fn system_remedy(errno: i32) -> &'static str {
              copy the directory instead (docs/operating/hosts.md)"
         }
         (_, ENOLCK) => {
-            "the file system has no locks left, or does not support them: hold fewer locks on this host (docs/operating/nfs.md)"
+            "the file system has no locks left, or does not support them: hold fewer locks on this host (docs/several-daemons/nfs.md)"
         }
         (ErrorKind::TimedOut, _) => SILENT_SERVER_REMEDY,
         _ => "check the file system under the lock directory, and the kernel's log",

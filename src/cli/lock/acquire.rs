@@ -191,7 +191,7 @@ impl LockPlan<'_> {
     }
 
     /// Whether `--retry` applies to this error. It applies even with `--replace`, and the repeated
-    /// request then counts as a new one (docs/reference/distrilock.md).
+    /// request then counts as a new one (docs/reference/run.md).
     fn is_temporary(&self, error: &CommandError) -> bool {
         // `elect` retries for ever. It also does so on a host that the lock's settings do not list,
         // since the list may change, and after a kick, as it does when it was the leader.

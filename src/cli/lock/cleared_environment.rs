@@ -12,7 +12,7 @@
 //! process held the lock, even if a run in between has restored the variables
 //! (`nesting::expired_if_limited`). A scheduled job, whose limit is only a default, looks once it
 //! has to wait ([`hidden_runs`]). The libraries do not look, and `verify` needs the variables.
-//! docs/reference/distrilock.md, "A run in a run", says where the outer run cannot be found.
+//! docs/reference/scripts.md, "A run in a run", says where the outer run cannot be found.
 
 use std::env;
 use std::ffi::OsString;

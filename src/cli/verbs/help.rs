@@ -8,7 +8,14 @@ use crate::cli::options::{CommandLine, HelpOptions};
 use crate::cli::status;
 use crate::cli::text::output::print;
 
-const MANUAL: &str = include_str!("../../../docs/reference/distrilock.md");
+const MANUAL: &str = concat!(
+    include_str!("../../../docs/reference/distrilock.md"),
+    include_str!("../../../docs/reference/run.md"),
+    include_str!("../../../docs/reference/scheduled-jobs.md"),
+    include_str!("../../../docs/reference/pools.md"),
+    include_str!("../../../docs/reference/scripts.md"),
+    include_str!("../../../docs/reference/administration.md"),
+);
 
 /// The topics, with the headings of their sections.
 const TOPICS: [(&str, &str); 16] = [

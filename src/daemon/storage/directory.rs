@@ -27,15 +27,14 @@ use distrilock_client::shell;
 
 /// After how much silence of a host CephFS is assumed to give its locks away. This is the default
 /// of `mds_reconnect_timeout`, which no client can read; the other timeouts are longer by default
-/// (docs/operating/cephfs.md).
+/// (docs/several-daemons/cephfs.md).
 const CEPH_LEASE: Duration = Duration::from_secs(45);
 
 const RECONNECT_ASSUMED: &str = "the cluster's mds_reconnect_timeout cannot be read, and is assumed to be 45 s or more";
 const ALL_ASSUMED: &str = "the cluster's timeouts cannot be read, and are assumed to be 45 s or more";
 
 /// What to do about a lease time that is [assumed](Directory::assumed).
-pub(crate) const STATE_LEASE: &str =
-    "look them up on the cluster, and give the daemons the shortest as --storage-lease (docs/operating/cephfs.md)";
+pub(crate) const STATE_LEASE: &str = "look them up on the cluster, and give the daemons the shortest as --storage-lease (docs/several-daemons/cephfs.md)";
 
 /// What it means if a directory [hides restarts](Directory::hides_restarts).
 pub(crate) const RESTARTS_HIDDEN: &str = "/proc/self/mountstats does not show when the file server restarts";

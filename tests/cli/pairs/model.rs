@@ -1,5 +1,5 @@
 //! The reference model: what a run does in each situation, according to "How options combine" in
-//! docs/reference/distrilock.md. It knows nothing of daemons, so their number cannot matter.
+//! docs/reference/run.md. It knows nothing of daemons, so their number cannot matter.
 
 use super::options::{Mode, Run};
 

@@ -62,7 +62,7 @@ fn all_views_agree_on_each_state() {
 fn cron_mails_only_when_a_job_has_stopped() {
     const LINE: &str = "last-run --check";
     assert!(include_str!("../../../README.md").contains(&format!("0 9 * * *  root  distrilock {LINE}\n")));
-    let manual = include_str!("../../../docs/reference/distrilock.md");
+    let manual = include_str!("../../../docs/reference/scheduled-jobs.md");
     assert!(manual.contains(&format!("0 9 * * *  root  distrilock {LINE}\n")));
     let daemon = Daemon::start();
     output(&daemon, "run --once-per day nightly true");

@@ -1,5 +1,5 @@
-//! The rules of scheduled jobs (docs/reference/distrilock.md), each at the input that is hardest
-//! for it. tests/scheduled has the model that mixes them.
+//! The rules of scheduled jobs (docs/reference/scheduled-jobs.md), each at the input that is
+//! hardest for it. tests/scheduled has the model that mixes them.
 
 use std::fs;
 

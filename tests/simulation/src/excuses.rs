@@ -159,7 +159,7 @@ impl Node {
                 until_us = until_us.max(restart.recovered_us().saturating_add(cluster::delay_option_us_max()));
             }
             // While it has to assume delegations, it waits for a lease if it loses its own
-            // (docs/operating/nfs.md, "Delegations").
+            // (docs/several-daemons/nfs.md, "Delegations").
             let Some(tested_us) = restart.assumes_delegations_until_us(&troubles) else { continue };
             for outage in troubles.iter().filter(|it| it.loses_lease()) {
                 if outage.began_us <= tested_us && outage.ended_us() >= restart.began_us {

@@ -132,7 +132,7 @@ async fn hold(options: &LockOptions, servers: &ServerOptions) -> Result<u8, Comm
         biased;
         number = signals.next() => return Ok(status::SIGNALLED + number),
         // Nobody needs the lock any more. The status is 0 although no grant was printed: only the
-        // printed line tells a script that it has the lock (docs/reference/distrilock.md).
+        // printed line tells a script that it has the lock (docs/reference/scripts.md).
         () = hold_end.wait() => return Ok(status::DONE),
         acquired = obtain(&plan, stop_signals) => acquired?,
     };

@@ -49,7 +49,7 @@ fn remedy(error: &io::Error) -> &'static str {
     // nfs-ganesha 4 does not know the request by which newer kernels ask for a delegation of a
     // directory. They do not understand its answer, and report EREMOTEIO.
     if error.raw_os_error() == Some(nix::libc::EREMOTEIO) {
-        "if the server is an nfs-ganesha, set nfsv4.directory_delegations=N on this host (docs/operating/nfs-heads.md)"
+        "if the server is an nfs-ganesha, set nfsv4.directory_delegations=N on this host (docs/several-daemons/nfs-heads.md)"
     } else {
         "/proc has to be mounted"
     }

@@ -1,5 +1,5 @@
 //! Decides which types of file system can be trusted with locks. The daemon, the doctor and
-//! docs/reference/file-systems.md all use this one table.
+//! docs/several-daemons/file-systems.md all use this one table.
 //!
 //! The kernel itself keeps the locks of a file system that has no `lock` operation
 //! (`vfs_lock_file` in fs/locks.c), and of FUSE if the program behind it implements no locks
@@ -416,7 +416,7 @@ mod tests {
     use super::super::entry::entries;
     use super::*;
 
-    const MANUAL: &str = include_str!("../../../../docs/reference/file-systems.md");
+    const MANUAL: &str = include_str!("../../../../docs/several-daemons/file-systems.md");
 
     /// Lines of /proc/self/mountinfo as the kernel writes them, after the dash.
     #[test]
@@ -508,6 +508,6 @@ mod tests {
             table += &row(&what, known);
         }
         table += &row("any other", &UNTESTED);
-        assert!(MANUAL.contains(&table), "docs/reference/file-systems.md should have these rows:\n{table}");
+        assert!(MANUAL.contains(&table), "docs/several-daemons/file-systems.md should have these rows:\n{table}");
     }
 }

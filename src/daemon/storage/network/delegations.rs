@@ -40,9 +40,9 @@ const LOCKS_IF_BUSY: u64 = 32;
 #[must_use]
 pub(crate) fn remedy(nfs: &Nfs4) -> &'static str {
     if nfs.minor == 0 {
-        "turn delegations off on the server: NFS 4.0 cannot decline them (docs/operating/nfs.md)"
+        "turn delegations off on the server: NFS 4.0 cannot decline them (docs/several-daemons/nfs.md)"
     } else {
-        "turn delegations off on the server, with sysctl fs.leases-enable=0 (docs/operating/nfs.md)"
+        "turn delegations off on the server, with sysctl fs.leases-enable=0 (docs/several-daemons/nfs.md)"
     }
 }
 

@@ -1,5 +1,5 @@
 //! The scheduled job does no work twice, and skips no run without a reason
-//! (docs/reference/distrilock.md, "The rules of scheduled jobs"). Times are those at the job.
+//! (docs/reference/scheduled-jobs.md, "The rules of scheduled jobs"). Times are those at the job.
 //!
 //! Each excuse is a row of the table in docs/concepts/safety.md, "Scheduled jobs".
 

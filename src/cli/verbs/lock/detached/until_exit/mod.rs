@@ -5,7 +5,7 @@
 //! the shell.
 //!
 //! The kernel does not know what a script is, so this is inferred: `script` finds the shell, and
-//! `processes` those that it starts. docs/reference/distrilock.md has the limits. `--fd` needs no
+//! `processes` those that it starts. docs/reference/scripts.md has the limits. `--fd` needs no
 //! such inference, so prefer it to more rules here. A lost lock ends an interactive shell too, if
 //! the command was typed there.
 

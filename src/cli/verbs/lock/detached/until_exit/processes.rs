@@ -22,7 +22,7 @@
 //!
 //! While the shell lives, /proc is searched only to send a signal. So a child that has left the
 //! group, as under setsid(1) or timeout(1), is usually never seen, and the lock ends with the shell
-//! even if that child still works (docs/reference/distrilock.md, "The limits of --until-exit").
+//! even if that child still works (docs/reference/scripts.md, "The limits of --until-exit").
 
 use nix::sys::signal::Signal;
 
