@@ -57,7 +57,7 @@ class Effort(NamedTuple):
     kills: int
 
 
-FULL = Effort(starts=101, rounds=5, round_seconds=1.5, kills=5)
+FULL = Effort(starts=101, rounds=5, round_seconds=3, kills=5)
 QUICK = Effort(starts=1, rounds=1, round_seconds=0.2, kills=1)
 
 
@@ -70,7 +70,10 @@ class Job(NamedTuple):
 
 
 class Round(NamedTuple):
-    jobs_per_second: float
+    """Each half has its own rate, since the daemon pauses more often in a busy lock's first second."""
+
+    first_jobs_per_second: float
+    later_jobs_per_second: float
     longest_wait_ms: float
 
 
@@ -134,8 +137,10 @@ def pass_round(title: str, workers: list[subprocess.Popen[str]], seconds: float)
         if later.began < earlier.ended:
             sys.exit(f"{title}: two jobs overlapped: {earlier} and {later}")
     # After the deadline, fewer and fewer workers compete.
-    in_time = sum(job.ended <= deadline for job in jobs)
-    return Round(in_time / seconds, 1000 * max((job.began - job.asked for job in jobs), default=0))
+    half = seconds / 2
+    first = sum(job.ended <= deadline - half for job in jobs)
+    later = sum(deadline - half < job.ended <= deadline for job in jobs)
+    return Round(first / half, later / half, 1000 * max((job.began - job.asked for job in jobs), default=0))
 
 
 def measure_passing(effort: Effort) -> dict[str, Round]:
@@ -227,18 +232,21 @@ def report(starts: dict[str, float], cpu: dict[str, float], passing: dict[str, R
     print(f"| a command | a free lock around `true` | {after_kill} |\n|---|--:|--:|")
     for title, start in starts.items():
         print(f"| {title} | {duration(start)} | {duration(kills[title])} |")
-    print(f"\n| Python | jobs a second | the longest wait | {after_kill} |\n|---|--:|--:|--:|")
-    for title, (rate, wait) in passing.items():
-        print(f"| {title} | {rate:.0f} | {duration(wait)} | {duration(kills[title])} |")
+    print(f"\n| Python | jobs a second, at first | later | the longest wait | {after_kill} |\n|---|--:|--:|--:|--:|")
+    for title, (first, later, wait) in passing.items():
+        print(f"| {title} | {first:.0f} | {later:.0f} | {duration(wait)} | {duration(kills[title])} |")
     print("\n| `distrilock run NAME true` | over TCP | over TLS | TLS : TCP |\n|---|--:|--:|--:|")
     for title, times in ("the command's time", starts), ("the daemon's CPU time", cpu):
         tcp, tls = times[RUN], times[RUN_OVER_TLS]
         print(f"| {title} | {tcp:.2f} ms | {tls:.2f} ms | {tls / tcp:.2f} |")
     print(f"\n{RUN} takes {starts[RUN] / starts['`flock`']:.2f} times as long as `flock`.")
     for over in "", " over TLS":
-        if theirs := passing[f"python-redis-lock{over}"].jobs_per_second:
-            rate_ratio = passing[f"`distrilock.lock()`{over}"].jobs_per_second / theirs
-            print(f"`distrilock.lock()`{over} runs {rate_ratio:.2f} times as many jobs as python-redis-lock{over}.")
+        ours = passing[f"`distrilock.lock()`{over}"]
+        theirs = passing[f"python-redis-lock{over}"]
+        if theirs.first_jobs_per_second and theirs.later_jobs_per_second:
+            at_first = ours.first_jobs_per_second / theirs.first_jobs_per_second
+            afterwards = ours.later_jobs_per_second / theirs.later_jobs_per_second
+            print(f"Jobs{over}, ours : python-redis-lock's: {at_first:.2f} at first, and {afterwards:.2f} later.")
     print("No two jobs overlapped.")
 
 
