@@ -1,4 +1,4 @@
-//! The commands for a shared lock directory in docs/operating/hosts.md, word for word.
+//! The commands of docs/several-daemons/maintenance.md, word for word.
 
 use std::fs;
 use std::path::Path;
@@ -9,12 +9,12 @@ use rustix::fs::{XattrFlags, setxattr};
 
 use super::support::{output, run};
 
-const PAGE: &str = include_str!("../../../docs/operating/hosts.md");
+const PAGE: &str = include_str!("../../../docs/several-daemons/maintenance.md");
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/configure.toml");
 
 /// Runs the commands under a heading, in the parent of the lock directories.
 fn follow(heading: &str, folder: &Path, directory: &str) {
-    let (_, section) = PAGE.split_once(&format!("### {heading} a directory\n")).expect("the page has it");
+    let (_, section) = PAGE.split_once(&format!("## {heading} a directory\n")).expect("the page has it");
     let block = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh")).expect("it has commands");
     let mut shell = Command::new("sh");
     shell.args(["-ec", &format!("distrilock() {{ \"$0\" \"$@\"; }}{block}"), DISTRILOCK]);

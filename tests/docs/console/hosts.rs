@@ -6,15 +6,22 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
 
 use distrilock_testing::{DISTRILOCK, Daemon, command, ended, eventually, unix_ms, write_program};
 use nix::sys::signal::Signal;
+use nix::unistd::Uid;
 use tempfile::TempDir;
 
 use super::likeness::is_like;
 use super::{ROOT, Step, steps};
 
 pub(super) const PAGE: &str = "operating/hosts.md";
+
+/// This section has a test of its own, since its daemon needs access rules.
+const ADMINISTERING: &str = "Administer from another host\n";
+
+const RULES: &str = "etc/distrilock/access.toml";
 
 const HOSTS: [&str; 4] = ["host1", "host2", "host3", "host4"];
 
@@ -87,6 +94,14 @@ impl Site {
             self.systemctl(host, arguments);
             return String::new();
         }
+        let ssh = ended(self.ssh(host, line));
+        // The status of tar if the running daemon has changed a file meanwhile.
+        let has_changed = line.contains(" -cf ") && ssh.code() == 1 && self.daemons.contains_key(host);
+        assert!(ssh.code() == 0 || has_changed, "{host}$ {line}\n{}{}", ssh.out, ssh.err);
+        self.as_shown(host, &ssh.out)
+    }
+
+    fn ssh(&self, host: &str, line: &str) -> Command {
         let folder = self.folder.path();
         let mut ssh = Command::new(folder.join("ssh"));
         // The tests' own command knows how far time limits are stretched.
@@ -94,11 +109,23 @@ impl Site {
         let path = format!("{}:{}", folder.display(), std::env::var("PATH").expect("it is set"));
         ssh.env("PATH", path).env("SITE", folder).env("TZ", &self.zone);
         ssh.args([host, &self.as_run(host, line)]);
-        let ssh = ended(ssh);
-        // The status of tar if the running daemon has changed a file meanwhile.
-        let has_changed = line.contains(" -cf ") && ssh.code() == 1 && self.daemons.contains_key(host);
-        assert!(ssh.code() == 0 || has_changed, "{host}$ {line}\n{}{}", ssh.out, ssh.err);
-        self.as_shown(host, &ssh.out)
+        ssh
+    }
+
+    /// Enters the commands of a text's `console` blocks, and compares their output.
+    fn play(&mut self, text: &str) {
+        for Step { host, command, output, .. } in steps(text) {
+            let printed = self.enter(host, command);
+            let mut printed: Vec<&str> = printed.lines().collect();
+            let mut shown = output;
+            // The advice that follows depends on systemd and on the user. labs/systemd follows it.
+            if shown.pop_if(|line| *line == "...").is_some() {
+                assert!(printed.len() > shown.len(), "{command} gives no advice");
+                printed.truncate(shown.len());
+            }
+            let (shown, printed) = (shown.join("\n"), printed.join("\n"));
+            assert!(is_like(&shown, &printed), "{host}$ {command}\nshows:\n{shown}\nbut prints:\n{printed}");
+        }
     }
 
     /// Replaces the page's paths and addresses with the real ones.
@@ -160,6 +187,10 @@ impl Site {
         for (option, file) in [("--tls-cert", "cert.pem"), ("--tls-key", "key.pem"), ("--tls-client-ca", "ca.pem")] {
             setup = setup.flag(option, &format!("{root}/etc/distrilock/tls/{file}"));
         }
+        let rules = format!("{root}/{RULES}");
+        if Path::new(&rules).exists() {
+            setup = setup.flag("--access", &rules);
+        }
         let daemon = setup.start();
         eventually("the daemon has logged its certificate", || readings(&daemon) > 0);
         self.endpoints.insert(host.to_owned(), daemon.addresses("tls").swap_remove(0));
@@ -183,25 +214,19 @@ fn readings(daemon: &Daemon) -> usize {
     daemon.log().iter().filter(|line| line.contains("is valid until")).count()
 }
 
+fn page() -> String {
+    fs::read_to_string(Path::new(ROOT).join("docs").join(PAGE)).expect("the manual has it")
+}
+
 /// A host is added, renewed and retired, and the daemon moves with its authority and its records.
 #[test]
 fn the_guide_to_hosts_shows_what_its_commands_print() {
-    let page = fs::read_to_string(Path::new(ROOT).join("docs").join(PAGE)).unwrap();
     let mut site = Site::new();
     for (host, line) in EARLIER {
         site.enter(host, line);
     }
-    for Step { host, command, output, .. } in steps(&page) {
-        let printed = site.enter(host, command);
-        let mut printed: Vec<&str> = printed.lines().collect();
-        let mut shown = output;
-        // The advice that follows depends on systemd and on the user. labs/systemd follows it.
-        if shown.pop_if(|line| *line == "...").is_some() {
-            assert!(printed.len() > shown.len(), "{command} gives no advice");
-            printed.truncate(shown.len());
-        }
-        let (shown, printed) = (shown.join("\n"), printed.join("\n"));
-        assert!(is_like(&shown, &printed), "{host}$ {command}\nshows:\n{shown}\nbut prints:\n{printed}");
+    for section in page().split("\n## ").filter(|section| !section.starts_with(ADMINISTERING)) {
+        site.play(section);
     }
     assert!(site.daemons.keys().eq(["host4"]), "only the new daemon runs");
     assert!(site.masked.contains("host3"), "the new host cannot fall back to its own daemon");
@@ -211,4 +236,40 @@ fn the_guide_to_hosts_shows_what_its_commands_print() {
     // The revocation has moved too.
     site.enter("host3", "sed -i 's|tls://host1|tls://host4|' /etc/distrilock/client.toml");
     assert_eq!(site.enter("host3", "distrilock ping --quiet || echo refused"), "refused\n");
+}
+
+/// With the guide's rules, host2 kicks, pauses and changes a pool, and the other hosts still lock.
+#[test]
+fn another_host_administers_with_the_rules_of_the_guide() {
+    let page = page();
+    let section = |heading: &str| page.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
+    let mut site = Site::new();
+    // A file that --access names has to exist, so these rules stand for a daemon without any.
+    let rules = Path::new(&site.root_of("host1")).join(RULES);
+    site.enter("host1", "mkdir -p /etc/distrilock");
+    fs::write(&rules, "[[rule]]\nwho = [\"local\", \"cert:*\"]\nmay = [\"lock\"]\n").unwrap();
+    site.enter("host1", &format!("chmod 600 /{RULES}"));
+    for (host, line) in EARLIER {
+        site.enter(host, line);
+    }
+    site.play(section("Add a host\n"));
+    let set_pool = "distrilock pool set licence --size 2";
+    let is_denied = |site: &Site, host: &str| ended(site.ssh(host, set_pool)).code() == 77;
+    assert!(is_denied(&site, "host2"));
+
+    let job = site.ssh("host3", "distrilock run backup -- sh -c 'touch begun; exec sleep 600'");
+    let job = thread::spawn(move || ended(job).code());
+    eventually("the job holds its lock", || Path::new(&site.root_of("host3")).join("begun").exists());
+    let (_, block) = section(ADMINISTERING).split_once("```toml\n").unwrap();
+    let (block, _) = block.split_once("```").unwrap();
+    // Only a host with the package has this group.
+    fs::write(&rules, block.replace("unix-group:distrilock", &format!("unix:{}", Uid::effective()))).unwrap();
+    site.play(section(ADMINISTERING));
+
+    assert_eq!(job.join().unwrap(), 74, "the kick has ended the job");
+    assert!(is_denied(&site, "host3"));
+    site.enter("host1", set_pool);
+    for host in ["host1", "host2", "host3"] {
+        site.enter(host, "distrilock run backup -- true");
+    }
 }
