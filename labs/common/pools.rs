@@ -17,6 +17,37 @@ use crate::report::Report;
 
 const PAGE: &str = include_str!("../../docs/guides/pools.md");
 
+/// What the reader does after the page, by the reference: they move a rig, limit a job to a group
+/// of hosts, and define a lab in a file.
+const FURTHER_SCRIPTS: [&str; 7] = [
+    "# on host1
+    distrilock pool rm rig rig4
+    distrilock pool set bench rig4 board=rpi5
+    distrilock run -n --pool bench true",
+    "# on host1
+    distrilock pool set storage --hosts 'host2,files*'
+    distrilock pool set backup --hosts @storage",
+    "# on host1 and host2
+    distrilock run backup ./backup.sh",
+    r#"# on host1
+    distrilock pool export >pools.toml
+    printf '%s\n' '[lab]' 'pause_after = 2' >>pools.toml
+    printf '%s\n' 'members."Pixel 7" = "android phone"' 'members."/dev/ttyACM0" = "probe"' >>pools.toml
+    seq -f 'members."PLC %g" = "plc:S7 Property-A"' 48 >>pools.toml
+    distrilock pool apply --dry-run pools.toml
+    distrilock pool apply pools.toml"#,
+    r#"# on host2
+    for job in 1 2; do
+        distrilock run --pool lab --where plc:S7 --pool lab --where probe \
+            -c 'echo "flashing $DISTRILOCK_MEMBER_0 through $DISTRILOCK_MEMBER_1"'
+    done"#,
+    "# on host2
+    for job in 1 2; do distrilock run --pool lab --member 'Pixel 7' false || echo failed; done",
+    "# on host1
+    distrilock pool ls lab | grep paused
+    distrilock resume lab 'Pixel 7'",
+];
+
 /// The reader's own programs, and what stands in for them.
 const STAND_INS: [(&str, &str); 5] = [
     ("deploy.sh", "deploys"),
@@ -74,8 +105,8 @@ pub(crate) fn follow(server: &Server, report: &Report) {
     report.check("the file adds the lab, and keeps all that was exported", found == json!(expected), found);
 }
 
-/// The page's blocks, each as a script whose first line names its hosts. tests/docs compares the
-/// output that `console` blocks show.
+/// The page's blocks and the further scripts, each with a first line that names its hosts.
+/// tests/docs compares the output that `console` blocks show.
 fn scripts() -> Vec<String> {
     let mut scripts = Vec::new();
     for block in PAGE.split("```") {
@@ -86,6 +117,7 @@ fn scripts() -> Vec<String> {
             scripts.extend(commands.map(|(host, command)| format!("# on {host}\n{command}\n")));
         }
     }
+    scripts.extend(FURTHER_SCRIPTS.map(str::to_owned));
     scripts
 }
 

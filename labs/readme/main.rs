@@ -91,7 +91,9 @@ fn run(line: &str, state: &Path) -> String {
 #[test]
 fn the_first_lock() {
     let lines = commands("README.md");
-    let [start, lock, package, _, _, tests] = &lines[..] else { panic!("the README has other commands: {lines:?}") };
+    let [start, lock, package, programs, _, tests] = &lines[..] else {
+        panic!("the README has other commands: {lines:?}")
+    };
     assert_eq!(tests, "tests/run", "the command that runs the tests");
     let ci = fs::read_to_string(Path::new(ROOT).join(".ci/run")).expect("there is a CI");
     assert!(ci.lines().any(|line| line == tests), "CI does not run the README's test command");
@@ -100,6 +102,9 @@ fn the_first_lock() {
         commands("docs/operating/install.md").contains(package),
         "docs/operating/install.md installs another package"
     );
+    // labs/install runs it, as it stands there.
+    let install = fs::read_to_string(Path::new(ROOT).join("docs/operating/install.md")).expect("the page is there");
+    assert!(install.contains(programs.as_str()), "docs/operating/install.md installs the programs in another way");
 
     own_network();
     let state = tempfile::tempdir().expect("a directory");
