@@ -178,18 +178,19 @@ fn each_line_of_coming_from_works() {
     let socket = format!("unix:{}", folder.path().join("socket").display());
     let _daemon = Daemon::setup().tcp("127.0.0.1:0").tcp(&socket).start();
     std::os::unix::fs::symlink(DISTRILOCK, folder.path().join("distrilock")).unwrap();
-    for name in ["backup.sh", "job.sh", "train.sh", "make", "daemon", "restart.sh", "vacuum.sh", "rotate.sh"] {
+    for name in ["backup.sh", "job.sh", "train.sh", "make", "daemon", "restart.sh", "render"] {
         program(folder.path(), name, &format!("echo {name} ran"));
     }
-    program(folder.path(), "render", "echo rendered with ${DISTRILOCK_TAKE:-no} MB");
     // The lines must fit the host, whatever its real size.
-    program(folder.path(), "free", "echo Mem: 16384 1000 15384");
     program(folder.path(), "nproc", "echo 8");
     fs::write(folder.path().join("config"), "the config\n").unwrap();
     let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
     let mut said = String::new();
-    let blocks = blocks(&page("guides/coming-from.md"));
-    assert_eq!(blocks.len(), 12);
+    let guide = page("guides/coming-from.md");
+    let mut blocks = blocks(&guide);
+    assert_eq!(blocks.len(), 6);
+    let in_tables = guide.lines().filter(|line| line.starts_with('|')).flat_map(|row| row.split('`'));
+    blocks.extend(in_tables.filter(|code| code.starts_with("distrilock ")).map(str::to_owned));
     for block in blocks {
         // A file in that directory may be another user's.
         let block = block.replace("9>/var/lock/", "9>");
@@ -204,22 +205,43 @@ fn each_line_of_coming_from_works() {
         ("x", 2),
         ("y", 1),
         ("the config", 1),
-        ("backup.sh ran", 12),
-        ("job.sh ran", 1),
+        ("backup.sh ran", 11),
+        ("job.sh ran", 2),
         ("train.sh ran", 2),
         ("make ran", 2),
         ("restart.sh ran", 1),
-        ("rendered with 4096 MB", 1),
-        ("rendered with no MB", 1),
-        // Each is started twice, the second time after this host has left the group.
-        ("vacuum.sh ran", 1),
-        ("rotate.sh ran", 1),
+        ("render ran", 1),
         ("daemon ran", 1),
         ("alone: a b", 1),
         ("input", 1),
     ] {
         assert_eq!(said.lines().filter(|said| *said == line).count(), times, "{line}:\n{said}");
     }
+}
+
+/// Two jobs follow nested lists of hosts. They do nothing once this host has left the inner list.
+#[test]
+fn jobs_run_only_while_their_host_is_in_the_group() {
+    let folder = tempfile::tempdir().unwrap();
+    let socket = format!("unix:{}", folder.path().join("socket").display());
+    let _daemon = Daemon::setup().tcp("127.0.0.1:0").tcp(&socket).start();
+    std::os::unix::fs::symlink(DISTRILOCK, folder.path().join("distrilock")).unwrap();
+    let path = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
+    let script = r#"
+        distrilock pool set db --hosts "$(hostname)" >&2
+        distrilock pool set backend --hosts @db,files1.example.com >&2
+        distrilock pool set vacuum --hosts @backend >&2
+        distrilock run --skip-if-busy vacuum -- echo vacuum
+        distrilock run --shared backend -- echo rotate
+        distrilock pool set db --hosts db2.example.com >&2
+        distrilock run --skip-if-busy vacuum -- echo vacuum again
+        distrilock run --shared backend -- echo rotate again
+    "#;
+    let mut shell = Command::new("bash");
+    shell.args(["-e", "-c", script]).current_dir(folder.path()).env("PATH", &path).stdin(Stdio::null());
+    shell.env("DISTRILOCK_SERVER", &socket);
+    let run = ended(shell);
+    assert_eq!((run.code(), run.out.as_str()), (0, "vacuum\nrotate\n"), "{}", run.err);
 }
 
 /// The commands of which-option.md run their jobs, and the equivalents do what the page says.
