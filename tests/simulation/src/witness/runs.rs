@@ -1,7 +1,7 @@
 //! The scheduled job does no work twice, and skips no run without a reason
 //! (docs/reference/scheduled-jobs.md, "The rules of scheduled jobs"). Times are those at the job.
 //!
-//! Each excuse is a row of the table in docs/concepts/safety.md, "Scheduled jobs".
+//! Each excuse is a row of the tables on scheduled jobs in docs/concepts/safety.md.
 
 use std::cell::RefCell;
 use std::fmt;
