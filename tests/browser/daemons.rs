@@ -3,7 +3,49 @@
 use distrilock_testing::{Daemon, eventually};
 use serde_json::json;
 
-use crate::page::{counts, is_content, open, session, shows};
+use crate::actions::go;
+use crate::page::{counts, is_content, open, session, shows, text};
+
+/// A daemon is alone, and no view speaks of several. Then a second one holds a lock, and the page
+/// says whose each lock is.
+#[test]
+fn one_daemon_gets_no_words_about_several() {
+    let daemon = Daemon::start();
+    let mut holder = session(&daemon, json!({"name": "backup@db1"}));
+    holder.acquire("nightly");
+    let browser = open(&daemon);
+    browser.resize(1400, 900);
+    shows(&browser, "window", "nightly");
+    for (place, id, part) in [
+        ("open=nightly", "past-extent", "Holds and waits"),
+        ("view=jobs", "empty", "No scheduled job"),
+        ("view=history", "titles", "Top users"),
+        ("view=sessions", "window", "backup@db1"),
+        ("view=daemons", "window", "Running"),
+        ("view=locks", "window", "nightly"),
+    ] {
+        go(&browser, place);
+        shows(&browser, id, part);
+        let words = browser.value(r"document.body.innerText.match(/.*(daemons|\bhere\b).*/gi)");
+        assert!(words.is_null(), "{place}: {words}");
+        assert!(!text(&browser, "detail").contains("\nDaemon\n"), "{place}");
+    }
+    assert_eq!(text(&browser, "titles"), "Lock\nHeld by\nHeld for\nWaiting");
+    let spare = "document.getElementById('row-0').getBoundingClientRect().right
+        - document.querySelector('#row-0 .amount').getBoundingClientRect().right";
+    assert!(browser.is(&format!("{spare} < 20")), "no empty column is left");
+
+    let other = Daemon::setup().directory(daemon.directory()).start();
+    let mut holder = session(&other, json!({"name": "deploy@web2"}));
+    holder.acquire("deploy");
+    shows(&browser, "titles", "Held by\nDaemon\nHeld for");
+    shows(&browser, "extent", "through all daemons of the lock directory");
+    shows(&browser, "daemon", "Sessions here");
+    shows(&browser, "views", "Daemons");
+    go(&browser, "open=nightly");
+    shows(&browser, "detail", "\nDaemon\n");
+    is_content(&browser);
+}
 
 /// Of three daemons, one is idle and one is killed with a lock: the dead one comes first, and the
 /// button of the list counts it.

@@ -1,9 +1,12 @@
 //! The page's list of jobs that are to run only so often.
 
-use distrilock_testing::{Daemon, ended, eventually};
+use std::fs;
+
+use distrilock_testing::{Daemon, V1, ended, eventually};
 use serde_json::json;
 
 use crate::actions::go;
+use crate::chromium::Browser;
 use crate::commands::{copied, shell};
 use crate::page::{counts, is_content, names, open, session, shows, text};
 
@@ -11,6 +14,107 @@ const HOUR_MS: u64 = 3_600_000;
 
 /// How many jobs need attention, as every view shows it.
 const BADGE: &str = "document.querySelector('[data-view=jobs] b').textContent";
+
+/// Records a run of a daily job, which began `hours` ago and ended with `status`.
+pub(crate) fn record_daily_run(runner: &mut V1, job: &str, hours: u64, status: u8) {
+    runner.acquire(job);
+    let run = json!({"op": "stamp", "lock": job, "age_ms": hours * HOUR_MS, "period_ms": 24 * HOUR_MS,
+        "status": status, "took_ms": 60_000});
+    assert_eq!(runner.request(run)["ok"], true);
+    runner.release(job);
+}
+
+/// Whether an element has the colour of what is well, which the word "Live" has too.
+fn is_green(browser: &Browser, selector: &str) -> bool {
+    let colour =
+        |selector: &str| browser.value(&format!("getComputedStyle(document.querySelector('{selector}')).color"));
+    colour(selector) == colour("#link")
+}
+
+/// All jobs are well, and then one fails and one is late. A tile counts those on the first view,
+/// and leads to them.
+#[test]
+fn jobs_in_trouble_have_a_tile() {
+    let daemon = Daemon::start();
+    let mut runner = session(&daemon, json!({"name": "runner"}));
+    record_daily_run(&mut runner, "well", 1, 0);
+    let browser = open(&daemon);
+    shows(&browser, "trouble", "Jobs in trouble\n0of 1");
+    let background = "getComputedStyle(document.getElementById('trouble')).backgroundColor";
+    let calm = browser.value(background);
+
+    record_daily_run(&mut runner, "broken", 1, 3);
+    record_daily_run(&mut runner, "late", 30, 0);
+    // The jobs are read more often while they are listed.
+    go(&browser, "view=jobs");
+    shows(&browser, "trouble", "2of 3");
+    go(&browser, "view=locks");
+    shows(&browser, "titles", "Held by");
+    assert_ne!(browser.value(background), calm);
+    browser.click("#trouble dt");
+    counts(&browser, "3 jobs");
+    assert_eq!(names(&browser), ["broken", "late", "well"]);
+    is_content(&browser);
+}
+
+/// The jobs cannot be read: the tile does not claim that none is in trouble.
+#[test]
+fn unread_jobs_are_not_counted_as_well() {
+    let daemon = Daemon::start();
+    let browser = Browser::start();
+    browser.call("Network.enable", json!({}));
+    browser.call("Network.setBlockedURLs", json!({"urls": ["*/api/v1/jobs"]}));
+    browser.visit(&format!("http://{}/", daemon.ws()));
+    shows(&browser, "trouble", "?incomplete");
+}
+
+/// The last runs of two jobs have succeeded, but one job is late. Only the other one is green.
+#[test]
+fn a_late_job_is_not_green() {
+    let daemon = Daemon::start();
+    let mut runner = session(&daemon, json!({"name": "runner"}));
+    record_daily_run(&mut runner, "late", 30, 0);
+    record_daily_run(&mut runner, "well", 1, 0);
+    let browser = open(&daemon);
+    go(&browser, "view=jobs&open=late");
+    shows(&browser, "detail", "Succeeded after 1 min, but too long ago");
+    assert_eq!(names(&browser), ["late", "well"]);
+    assert!(!is_green(&browser, "#row-0 .who .main"));
+    assert!(!is_green(&browser, "#detail-body dd:nth-of-type(2)"));
+    assert!(is_green(&browser, "#row-1 .who .main"));
+    is_content(&browser);
+}
+
+/// A job has succeeded, but a file of its record is damaged. The tile counts the job, and the list
+/// says why.
+#[test]
+fn a_job_of_unknown_state_is_not_green() {
+    let daemon = Daemon::start();
+    let run = format!("distrilock run --server ws://{} --once-per day nightly true", daemon.ws());
+    assert_eq!(ended(shell(&run)).code(), 0);
+    fs::write(daemon.directory().join(".distrilock/keys/nightly.key"), "").unwrap();
+    let browser = open(&daemon);
+    go(&browser, "view=jobs");
+    shows(&browser, "trouble", "1");
+    shows(&browser, "window", "a file of its record cannot be read");
+    assert!(!is_green(&browser, "#row-0 .who .main"));
+    is_content(&browser);
+}
+
+/// A nightly job is due again at midnight, whenever cron starts it. The page promises no run then.
+#[test]
+fn no_time_is_called_the_next_run() {
+    let daemon = Daemon::start();
+    let run = format!("distrilock run --server ws://{} --once-per day nightly true", daemon.ws());
+    assert_eq!(ended(shell(&run)).code(), 0);
+    let browser = open(&daemon);
+    go(&browser, "view=jobs&open=nightly");
+    shows(&browser, "titles", "Due again");
+    shows(&browser, "detail", "Due again\nFrom");
+    shows(&browser, "detail", "The daemon starts no job.");
+    assert!(browser.is("!/next run/i.test(document.body.innerText)"));
+    is_content(&browser);
+}
 
 /// No job has run: the list has a first one to copy. Then there are some, and those that failed or
 /// are late come before those that are due next.
@@ -50,7 +154,7 @@ fn jobs_by_urgency() {
         browser.value(&format!("[...document.querySelectorAll('#window .{kind} .main')].map((it) => it.textContent)"))
     };
     let next = cells("amount");
-    assert_eq!([&next[1], &next[2], &next[3]], ["1 d 12 h late", "6 h 0 min late", "due"]);
+    assert_eq!([&next[1], &next[2], &next[3]], ["1 d 12 h late", "6 h 0 min late", "now"]);
     assert!(next[5].as_str().is_some_and(|next| next.starts_with("in 23 h")), "{next}");
 
     browser.value("document.querySelectorAll('#window .row')[1].click()");

@@ -8,6 +8,7 @@ use tempfile::TempDir;
 
 use crate::actions::{begin, configure, go};
 use crate::chromium::Browser;
+use crate::jobs::record_daily_run;
 use crate::page::{counts, is_content, shows, text};
 use crate::picture::{QUICKLY, TESTERS, Who, daemon, past_of_the_rigs, rules, save, session};
 
@@ -50,6 +51,9 @@ fn pictures_of_the_lab_are_taken() {
     let mut chen = V1::connect(&daemon.tcp());
     assert_eq!(chen.request(json!({"op": "hello", "token": "chen"}))["ok"], true);
     settings().iter().for_each(|change| configure(&mut chen, change));
+    for (job, status) in [("backup", 0), ("calibrate", 1), ("clean-images", 0), ("report", 0)] {
+        record_daily_run(&mut chen, job, 5, status);
+    }
     let holds = [
         ("rig", "pool", BOOT, 14),
         ("rig", "pool", WIFI, 9),
@@ -76,6 +80,7 @@ fn pictures_of_the_lab_are_taken() {
     shows(&browser, "detail", "1 request waiting");
     ["still held", "job failed", "paused", "reserved"].iter().for_each(|kind| shows(&browser, "legend", kind));
     shows(&browser, "grants", "0");
+    shows(&browser, "trouble", "1of 4");
     save(&browser, "lab");
     shows(&browser, "storage", "Working");
     // One rig is paused and one is reserved: no other number may claim to count the pauses.

@@ -13,6 +13,7 @@ mod members;
 mod names;
 mod notes;
 mod page;
+mod phone;
 mod picture;
 mod pools;
 mod timeline;

@@ -109,6 +109,7 @@ async function poll() {
     } catch (error) {
       sessions.failure = error.message;
       put(at("storage"), "Unknown");
+      at("storage").dataset.state = "unknown";
       put(at("storage-more"), error.message);
     }
   }

@@ -27,6 +27,18 @@ function findCrowded() {
 const DAEMONS_MS = 5000;
 let daemons = { list: [], failure: "", asked: false };
 
+/** Whether another daemon of the lock directory is known. Until then, the page speaks of only one. */
+let hasSeveral = false;
+
+function findSeveral() {
+  // The daemons are seldom read, and not every visitor may read them. So the locks count too.
+  const isShared = ({ holders, waiters, last }) => [...holders, ...waiters, ...last].some((session) => session.node != null);
+  hasSeveral = daemons.list.length > 1 || [...locks.values()].some(isShared);
+  document.body.toggleAttribute("data-several", hasSeveral);
+}
+
+const throughAll = () => (hasSeveral ? ", through all daemons of the lock directory" : "");
+
 /** For each state of a daemon: its word, its weight, and what it means. The worst come first. */
 const DAEMON_STATES = new Map([
   ["failing", ["Storage fails", "bad", "It grants nothing, since it cannot use the lock directory."]],
@@ -57,6 +69,7 @@ async function readDaemons() {
   } catch (error) {
     daemons = { ...daemons, failure: error.message };
   }
+  findSeveral();
   changed();
 }
 

@@ -145,7 +145,7 @@ function showDetail() {
   const view = views[state.view];
   const item = view.item(cursor.key);
   const missing = link.known ? view.gone : "Connecting to the daemon.";
-  const besides = [missing, explanationVersion(), memberUsage.version, node?.socket, state.period, incomplete, settings.failure, troubleOf(cursor.key), jobs.byKey?.get(cursor.key)?.status, ...crowded].join();
+  const besides = [missing, explanationVersion(), memberUsage.version, node?.socket, state.period, incomplete, settings.failure, troubleOf(cursor.key), jobs.byKey?.get(cursor.key)?.status, hasSeveral, ...crowded].join();
   if (detailed && !detailed.isOld && detailed.item === item && detailed.key === cursor.key && detailed.besides === besides && detailed.named === settings.byName) {
     for (const [time, text] of ages) put(time, text());
     return;

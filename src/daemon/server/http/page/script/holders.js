@@ -42,7 +42,7 @@ function holderLine(session, { lead = slotsText(session), more = [], above = [],
   const certain = [
     ["State", state],
     ["Session", session.session],
-    ["Daemon", daemonName(daemonOf(session), session.node ? true : undefined)],
+    ["Daemon", hasSeveral ? daemonName(daemonOf(session), session.node ? true : undefined) : null],
     seen ? ["Last seen", clock(seen)] : ["Since", clock(session.since)],
     ["Fence", fence],
     ["Slots", slotsText(session)],
@@ -60,7 +60,7 @@ function waiterLine(session) {
   const take = session.take ?? 1;
   const wants = { shared: "it shared", slots: many(take, "slot"), pool: selectionText(session) }[session.mode];
   const more = [wants && `wants ${wants}`, session.priority && `priority ${session.priority}`, ...activityOf(session, shortAddress)];
-  const certain = [["Session", session.session], ["Daemon", daemonName(daemonOf(session))], ["Since", clock(session.since)]];
+  const certain = [["Session", session.session], ["Daemon", hasSeveral ? daemonName(daemonOf(session)) : null], ["Since", clock(session.since)]];
   return line(`waiter ${sessionKey(session)}`, { lead, session, time: since(session.since), more, why: session.why ?? "the reason is not known", content: [sessionActions(session), card(session, certain)] });
 }
 

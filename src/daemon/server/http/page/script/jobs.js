@@ -14,7 +14,17 @@ async function readJobs() {
   } catch (error) {
     jobs.failure = error.message;
   }
+  countJobs();
   changed();
+}
+
+/** Fills the tile of the jobs in trouble. It says 0 only if all jobs have been read. */
+function countJobs() {
+  const troubled = jobs.list.filter(needsAttention).length;
+  const isComplete = !jobs.failure && !jobs.more;
+  put(at("troubled"), troubled || isComplete ? number(troubled) : "?");
+  put(at("all-jobs"), !isComplete ? "incomplete" : jobs.list.length ? `of ${number(jobs.list.length)}` : "");
+  at("trouble").dataset.weight = troubled ? "bad" : isComplete ? "" : "warn";
 }
 
 /** Sets `onceFor`, the key of the latest run of these jobs (`--once-for`). Only the op `list` reports it. */
@@ -81,6 +91,8 @@ const needsAttention = ({ judged }) => judged !== "ok" && judged !== "running";
 function lastRun({ judged, status, took, isOpen }) {
   const after = took == null ? "" : `after ${duration(took)}`;
   if (status) return { order: 0, weight: "bad", text: "Failed", more: `${after} with status ${status}` };
+  if (judged === "unknown" && !isOpen) return { order: 1, weight: "warn", text: "Unknown", more: "since a file of its record cannot be read" };
+  if (status === 0 && judged === "late") return { order: 1, weight: "warn", text: "Succeeded", more: `${after}${after ? ", " : ""}but too long ago` };
   if (status === 0) return { order: 3, weight: "good", text: "Succeeded", more: after };
   if (judged === "hung") return { order: 0, weight: "bad", text: "Hangs", more: "" };
   if (judged === "failed") return { order: 0, weight: "bad", text: "Cut off", more: "" };
@@ -88,19 +100,22 @@ function lastRun({ judged, status, took, isOpen }) {
   return { order: 1, weight: isOpen ? "warn" : "", text: isOpen ? "No end known" : "Not recorded", more: "" };
 }
 
-/** When the next run is due. Only the daemon says that a job is late. One with a key has no period. */
-function nextRun({ judged, began, due, period }) {
+/**
+ * From when a start of the job is no longer skipped. When cron will start it is not known here.
+ * Only the daemon says that a job is late. One with a key has no period.
+ */
+function dueAgain({ judged, began, due, period }) {
   if (judged === "late") {
     const late = now() - began - period;
     return { weight: late > period * 1.1 ? "bad" : "warn", text: period && late > 0 ? `${duration(late)} late` : "late" };
   }
   if (!period) return { weight: "", text: "with a new key" };
-  return { weight: "", text: now() < due ? `in ${duration(due - now())}` : "due" };
+  return { weight: "", text: now() < due ? `in ${duration(due - now())}` : "now" };
 }
 
 /** Failed jobs come first, then those that are late or unknown, and then those that are due next. */
 function urgency(job) {
-  const [run, next] = [lastRun(job).weight, nextRun(job).weight];
+  const [run, next] = [lastRun(job).weight, dueAgain(job).weight];
   return run === "bad" ? 0 : next === "bad" ? 1 : [run, next].includes("warn") ? 2 : 3;
 }
 
@@ -134,6 +149,7 @@ function aboutTrouble(key) {
 
 function aboutJob(job) {
   const run = lastRun(job);
+  const due = dueAgain(job);
   return [
     lockActions(job.key),
     ...pausesOf(job.key).map(aboutPause),
@@ -142,9 +158,10 @@ function aboutJob(job) {
       ["Lock", locks.has(job.key) ? leadsTo("held now", "locks", job.key) : null],
     ])),
     ...aboutIncidents(job),
-    ...part("Next run", facts([
-      ["Due", job.period ? clock(job.due) : null], ["That is", nextRun(job).text, nextRun(job).weight], ["Period", job.period ? duration(job.period) : null],
+    ...part("Due again", facts([
+      ["From", job.period ? clock(job.due) : null], [job.period ? "That is" : "When", due.text, due.weight], ["Period", job.period ? duration(job.period) : null],
     ])),
+    make("p", "hint", "The daemon starts no job. Once the job is due, it runs the next time that cron, a timer or you start it."),
     make("p", "hint", "To run the job again now, start it with distrilock run --force. If you have retired it, forget all its runs and keys:"),
     command("last-run", ...server(), ...named(job.key, "--forget")),
   ];

@@ -20,10 +20,11 @@ function kicking(sessions, whom, targetWords, check) {
   const [own, far] = [sessions.filter(({ node: host }) => !host), sessions.filter(({ node: host }) => host)];
   const isOutOfReach = far.length > 0 && !own.length;
   const spared = far.length && own.length ? `Holders at the daemon on ${daemonsText(far)} are not affected. Kick them there.` : "";
+  const unlistedHolder = hasSeveral ? "whoever holds it through this daemon" : "whoever holds it";
   const { socket } = link;
   return {
     isHarsh: true,
-    effect: `This stops the work of ${own.length ? namesText(own) : "whoever holds it through this daemon"}. A session that is kicked loses all of its locks.`,
+    effect: `This stops the work of ${own.length ? namesText(own) : unlistedHolder}. A session that is kicked loses all of its locks.`,
     obstacle: isOutOfReach ? `Only the daemon on ${daemonsText(far)} can kick ${namesText(far)}. Use its page, or a shell on its host.` : undefined,
     fields: { reason: "" },
     warning: () => spared,

@@ -45,6 +45,7 @@ function arrange() {
   at("doubt").hidden = !doubt || !items.length;
   put(at("doubt"), doubt ? `Incomplete: ${doubt}` : "");
   document.querySelector("[data-view=members]").hidden = !settings.pools.length && state.view !== "members";
+  put(at("extent"), view.extent());
   badge("jobs", jobs.list.filter(needsAttention).length, "late, failed, hung or unknown");
   badge("daemons", daemons.list.filter((daemon) => stateOf(daemon)[1] === "bad").length, "in trouble");
   at("count").toggleAttribute("data-unlisted", unlisted > 0 || Boolean(doubt));
@@ -85,7 +86,7 @@ function nodes(items) {
 }
 
 function titles() {
-  const { columns, label, kind, first, extent } = views[state.view];
+  const { columns, label, kind, first } = views[state.view];
   const sorted = state.sort || first;
   const title = ([id, [text, , , falls = false]]) => {
     const button = make("button", "", text);
@@ -105,7 +106,6 @@ function titles() {
   at("titles").replaceChildren(...Object.entries(columns).map(title));
   at("list").setAttribute("aria-label", label);
   at("list").className = kind;
-  put(at("extent"), extent);
   at("show").hidden = state.view !== "locks";
   at("daemons").hidden = true;
   at("periods").hidden = state.view !== "history";

@@ -11,6 +11,7 @@ function take(event) {
   incomplete = event.incomplete ?? "";
   Object.assign(link, { complete: true, pause: PAUSE_MS.least });
   findCrowded();
+  findSeveral();
   count();
   readMore();
   changed();

@@ -97,9 +97,10 @@ function drawPast(failure, own) {
   put(at("past-doubt"), all.length ? `Incomplete: ${all.join("; ")}` : "");
   const ends = [...(own?.ends.map(datedEnd) ?? []), ...spans].filter(({ isOpen }) => !isOpen).sort(by((event) => -event.to)).slice(0, ENDS_MAX);
   at("ends").replaceChildren(...(ends.length ? part("Before", make("ol", "", ...ends.map(end))) : []));
-  const whose = own?.ends.length ? `this daemon, since it started at ${clock(Date.now() - own.since_ms)}` : "all daemons";
+  const sinceStart = hasSeveral ? ", through this daemon, since it started" : ", since the daemon started";
+  const whose = own?.ends.length ? `${sinceStart} at ${clock(Date.now() - own.since_ms)}` : throughAll();
   const missed = own?.ends.length && own.missed ? ` Of all locks, ${many(own.missed, "event")} are missing, since they were too many.` : "";
-  put(at("past-extent"), `Holds and waits of a second or longer, through ${whose}.${missed} In a shell:`);
+  put(at("past-extent"), `Holds and waits of a second or longer${whose}.${missed} In a shell:`);
 }
 
 /** An event with moments on the browser's clock. One that was never granted has no `from`. */

@@ -36,7 +36,7 @@ const views = {
     about: aboutLock,
     hasPast: true,
     gone: "Nobody holds it or waits for it now.",
-    extent: "Locks that are held or waited for longer than a second, through all daemons of the lock directory; pools; and names with pauses or hosts.",
+    extent: () => `Locks that are held or waited for longer than a second${throughAll()}; pools; and names with pauses or hosts.`,
   },
   members: {
     label: "Members of pools", kind: "plain members", first: "amount",
@@ -57,7 +57,7 @@ const views = {
     about: aboutMember,
     hasPast: true,
     gone: "This member is not among those that are shown.",
-    extent: "The members of all pools. Search for a name, a label, a holder, or a state such as free or reserved.",
+    extent: () => "The members of all pools. Search for a name, a label, a holder, or a state such as free or reserved.",
   },
   jobs: {
     label: "Jobs that run only so often", kind: "plain jobs", first: "amount",
@@ -66,7 +66,7 @@ const views = {
       who: ["Last run", by((job) => lastRun(job).order), (job) => [lastRun(job).text, [lastRun(job).more, recentIncidents(job)].filter(Boolean).join("; "), "", lastRun(job).weight]],
       node: ["On host", by((job) => job.host ?? ""), (job) => [job.host]],
       time: ["Began", by((job) => -job.began), (job) => [`${age(job.began)} ago`], true],
-      amount: ["Next run", (a, b) => urgency(a) - urgency(b) || a.due - b.due, (job) => [nextRun(job).text, "", "", nextRun(job).weight]],
+      amount: ["Due again", (a, b) => urgency(a) - urgency(b) || a.due - b.due, (job) => [dueAgain(job).text, "", "", dueAgain(job).weight]],
     },
     items: () => jobs.list,
     missing: () =>
@@ -80,7 +80,7 @@ const views = {
     about: aboutJob,
     hasPast: true,
     gone: "This job is not among those that are shown.",
-    extent: "Commands that ran with --once-per or --once-for, through all daemons of the lock directory. Those that failed or are late come first.",
+    extent: () => `Commands that ran with --once-per or --once-for${throughAll()}. Those that failed or are late come first.`,
   },
   history: {
     label: "How much each name was used", kind: "plain usage", first: "time",
@@ -99,7 +99,7 @@ const views = {
     about: aboutUsage,
     hasPast: true,
     gone: "This name is not among those that are shown.",
-    extent: "Holds and waits of a second or longer, through all daemons of the lock directory.",
+    extent: () => `Holds and waits of a second or longer${throughAll()}.`,
   },
   sessions: {
     label: "Sessions of this daemon", kind: "plain", first: "name",
@@ -118,12 +118,12 @@ const views = {
     item: (key) => sessions.list.find((session) => session.key === key),
     about: aboutSession,
     gone: "This session is not among those that are shown.",
-    extent: "Sessions of the daemon that serves this page.",
+    extent: () => "Sessions of the daemon that serves this page.",
   },
   daemons: {
     label: "Daemons of the lock directory", kind: "plain daemons", first: "who",
     columns: {
-      name: ["Host", by((daemon) => daemon.node), (daemon) => [daemon.node, daemon.pid ? `pid ${daemon.pid}` : "", daemon.here ? "here" : ""]],
+      name: ["Host", by((daemon) => daemon.node), (daemon) => [daemon.node, daemon.pid ? `pid ${daemon.pid}` : "", daemon.here && hasSeveral ? "here" : ""]],
       who: ["Health", by((daemon) => daemon.order), healthOf],
       node: ["Waiting", by((daemon) => -daemon.waiters), (daemon) => [daemon.waiters ? number(daemon.waiters) : ""], true],
       time: ["Release", by((daemon) => daemon.version ?? ""), (daemon) => [releaseOf(daemon), "", "", daemon.version ? "" : "warn"]],
@@ -137,6 +137,9 @@ const views = {
     title: (key) => (key.includes("#") ? daemonName(key.replace(/\?\d*$/, "?"), true) : key),
     about: aboutDaemon,
     gone: "This daemon is not among those that are shown.",
-    extent: "Daemons that use the lock directory, and those that died with locks in the last day. Those in trouble come first.",
+    extent: () =>
+      hasSeveral
+        ? "Daemons that use the lock directory, and those that died with locks in the last day. Those in trouble come first."
+        : "The daemon that serves this page.",
   },
 };

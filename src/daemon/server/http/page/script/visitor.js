@@ -105,6 +105,7 @@ for (const group of [at("periods"), at("past-periods")]) {
 at("lanes").onpointermove = at("lanes").onpointerdown = onTimelinePointer;
 at("lanes").onkeydown = onTimelineKey;
 at("lanes").onfocus = () => at("lanes").matches(":focus-visible") && at("timeline").scrollIntoView({ block: "nearest" });
+at("troubled").onclick = () => look("jobs");
 at("close").onclick = close;
 at("list").onkeydown = onListKey;
 // Those who come by keyboard see where they are.
