@@ -20,7 +20,7 @@ FILE_BYTES_MAX = {
     "roster": 72 * KIB,
 }
 HISTORY_FILES_MAX = 4096
-# docs/reference/distrilockd.md, "Lock files".
+# docs/internals/lock-directory.md, and docs/reference/distrilockd.md, "Lock files".
 RECORD_BYTES_MAX = {"stamps": 512, "ends": 512, "sequences": 512, "keys": 32 * KIB}
 LINGERING_FILES_MAX = 4096
 
