@@ -11,7 +11,7 @@ pub(super) const OF_CONNECTION: &str = "Connection options";
 pub(super) const NO_HEADING: Option<&str> = None;
 
 /// The options of `run` that most people need, in the order of its help and of the manual.
-const EVERYDAY: [&str; 12] = [
+const EVERYDAY: [&str; 14] = [
     "nonblock",
     "wait",
     "skip_if_busy",
@@ -20,6 +20,8 @@ const EVERYDAY: [&str; 12] = [
     "once_per",
     "once_for",
     "retry",
+    "join",
+    "force",
     "max_hold",
     "pool",
     "ci",

@@ -7,16 +7,15 @@ use clap::{Command, CommandFactory};
 
 use super::CommandLine;
 
-/// A verb that is in no group is missing from `--help`. The test `man_pages_and_completions`
-/// notices that.
-const GROUPS: [(&str, &[&str]); 7] = [
-    ("Take locks", &["run", "elect", "lock", "try", "hold"]),
-    ("Guard the work under a lock", &["verify", "fence"]),
-    ("Inspect locks", &["ls", "who", "peek", "watch", "wait", "last-run", "sequence", "history"]),
-    ("Change settings for all hosts", &["pool", "pause", "resume"]),
-    ("Operate a daemon", &["status", "ping", "doctor", "kick", "drain", "gc", "bench"]),
-    ("Control access", &["access", "token", "cert"]),
-    ("Get help", &["help", "completions"]),
+/// These are the groups of `distrilock -h`, and a test compares the two. A verb that is in no group
+/// is missing from `--help`. The test `man_pages_and_completions` notices that.
+const GROUPS: [(&str, &[&str]); 6] = [
+    ("Take locks", &["run", "elect"]),
+    ("Inspect locks", &["ls", "who", "last-run", "history"]),
+    ("Manage locks", &["pool", "pause", "resume", "kick"]),
+    ("In scripts", &["lock", "try", "peek", "wait", "watch", "verify", "fence", "sequence"]),
+    ("Operating", &["status", "ping", "doctor", "drain", "hold", "gc", "bench"]),
+    ("Setting up", &["access", "token", "cert", "completions", "help"]),
 ];
 
 impl CommandLine {
