@@ -119,6 +119,33 @@ fn options_stand_in_groups() {
     }
 }
 
+/// The man page of a command such as `distrilock pool`, without the escapes of `-` and `'`.
+fn man_page(folder: &Path, path: &str) -> String {
+    let file = format!("{}.1", path.replace(' ', "-"));
+    let is_packaged = include_str!("../../packaging/files").contains(&format!("\nbuild:man/{file} "));
+    assert!(is_packaged, "packaging/files lacks {file}");
+    let roff = fs::read_to_string(folder.join(&file)).unwrap_or_else(|error| panic!("{file}: {error}"));
+    roff.replace("\\-", "-").replace("\\*(Aq", "'")
+}
+
+/// Checks that each page that the page of `path` names exists and has the examples of `-h`, and
+/// likewise for the pages that those name. Returns their verbs, such as `pool set`.
+fn check_named_pages(folder: &Path, path: &str) -> Vec<String> {
+    let prefix = format!("{}-", path.replace(' ', "-"));
+    let mut named = Vec::new();
+    for verb in man_page(folder, path).lines().filter_map(|line| line.strip_prefix(&prefix)?.strip_suffix("(1)")) {
+        let path = format!("{path} {verb}");
+        let words: Vec<&str> = path.split(' ').skip(1).collect();
+        let help = ended(command("", &[&words[..], &["-h"]].concat())).out;
+        let examples = help.split("\n\n").find_map(|block| block.strip_prefix("Examples:")).expect("-h has examples");
+        let section = format!(".SH EXAMPLES\n.nf{}\n.fi\n", examples.replace("\n  ", "\n"));
+        assert!(man_page(folder, &path).contains(&section), "the page of {path} lacks {section}");
+        named.push(words.join(" "));
+        named.extend(check_named_pages(folder, &path));
+    }
+    named
+}
+
 /// There are man pages for every verb and for the daemon, and completions for every shell.
 #[test]
 fn man_pages_and_completions() {
@@ -136,7 +163,10 @@ fn man_pages_and_completions() {
     let parts = ["LOCK OPTIONS", "min\\-hold", "COMMAND OPTIONS", "kill\\-after", "CONNECTION OPTIONS", "token\\-file"];
     assert!(parts.map(at).is_sorted(), "{run}");
     assert!(page("distrilockd.8").contains("dead\\-after"));
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), verbs.len() + 2);
+    let named = check_named_pages(folder.path(), "distrilock");
+    assert_eq!(named.iter().filter(|name| !name.contains(' ')).count(), verbs.len());
+    assert!(named.iter().any(|name| name == "pool set"), "{named:?}");
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), named.len() + 2);
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = ended(command("", &["completions", shell]));
         // The others ask the program itself.

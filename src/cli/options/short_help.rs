@@ -13,13 +13,23 @@ impl CommandLine {
     pub(in crate::cli) fn with_short_help() -> Command {
         with_screens(Self::command(), "distrilock")
     }
+
+    /// The lines of examples on the screen under `path`, such as `distrilock pool set`.
+    pub(in crate::cli) fn examples(path: &str) -> Vec<&'static str> {
+        let blocks = screen(path).unwrap_or_default().split("\n\n");
+        let examples = blocks.filter_map(|block| block.strip_prefix("Examples:\n"));
+        examples.flat_map(str::lines).map(str::trim_start).collect()
+    }
+}
+
+fn screen(path: &str) -> Option<&'static str> {
+    SCREENS.split("== ").find_map(|screen| screen.strip_prefix(path)?.strip_prefix('\n'))
 }
 
 /// Gives `command` the screen under `path`, such as `distrilock pool`, and does the same for its
 /// verbs. A command without a screen keeps the help of clap.
 fn with_screens(command: Command, path: &str) -> Command {
-    let screen = SCREENS.split("== ").find_map(|screen| screen.strip_prefix(path)?.strip_prefix('\n'));
-    let Some(screen) = screen else { return command };
+    let Some(screen) = screen(path) else { return command };
     command.override_help(format!("{screen}\nFor all options: {path} --help")).mut_subcommands(|verb| {
         let path = format!("{path} {}", verb.get_name());
         with_screens(verb, &path)

@@ -4,8 +4,9 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
-use clap::CommandFactory;
+use clap::{Command, CommandFactory};
 use clap_mangen::Man;
+use clap_mangen::roff::{Roff, roman};
 
 use crate::cli::error::CommandError;
 use crate::cli::options::CommandLine;
@@ -16,7 +17,7 @@ use crate::settings::Settings;
 /// The last section of each verb's page, in roff. It points to distrilock.1, to which
 /// packaging/build adds the manual's sections.
 const SEE_ALSO: &str =
-    ".SH \"SEE ALSO\"\n\\fBdistrilock\\fR(1), for the exit status, the environment, files and examples\n";
+    ".SH \"SEE ALSO\"\n\\fBdistrilock\\fR(1), for the exit status, the environment and the whole reference\n";
 
 /// Writes distrilock.1, a page for each verb, and distrilockd.8.
 pub(super) fn main(directory: &Path) -> Result<u8, CommandError> {
@@ -28,16 +29,36 @@ pub(super) fn main(directory: &Path) -> Result<u8, CommandError> {
     {
         return Err(UsageError::ManOfVerb(verb.get_name().to_owned()).into());
     }
-    for verb in line.get_subcommands().filter(|verb| !verb.is_hide_set()) {
-        let name = format!("distrilock-{}.1", verb.get_name());
-        write(directory, &name, |page| {
-            Man::new(verb.clone()).render(page)?;
-            page.write_all(SEE_ALSO.as_bytes())
-        })?;
-    }
+    write_verbs(directory, &line, "distrilock")?;
     write(directory, "distrilock.1", |page| beginning(&Man::new(line.clone()), page))?;
     write(directory, "distrilockd.8", |page| beginning(&Man::new(Settings::command()).section("8"), page))?;
     Ok(status::DONE)
+}
+
+/// Writes a page for each verb of `parent`, and for their own verbs, since a page names those of
+/// its verbs. `parent_path` is what the user types, such as `distrilock pool`.
+fn write_verbs(directory: &Path, parent: &Command, parent_path: &str) -> Result<(), CommandError> {
+    for verb in parent.get_subcommands().filter(|verb| !verb.is_hide_set()) {
+        let path = format!("{parent_path} {}", verb.get_name());
+        write(directory, &format!("{}.1", path.replace(' ', "-")), |page| {
+            Man::new(verb.clone()).render(page)?;
+            examples(&path).to_writer(page)?;
+            page.write_all(SEE_ALSO.as_bytes())
+        })?;
+        write_verbs(directory, verb, &path)?;
+    }
+    Ok(())
+}
+
+/// The section with the examples that `-h` prints.
+fn examples(path: &str) -> Roff {
+    let mut section = Roff::new();
+    section.control("SH", ["EXAMPLES"]).control("nf", []);
+    for line in CommandLine::examples(path) {
+        section.text([roman(line)]);
+    }
+    section.control("fi", []);
+    section
 }
 
 /// Renders the generated start of a page, to which the manual's sections are added later.
