@@ -83,6 +83,8 @@ class Held(ReleasedByBlock, BaseHeld):
     #: Acquires the same locks, if they came from `distrilock.lock`.
     _again: Optional[Callable[[], Held]] = None
 
+    __aenter__ = _usage.NotAsync()
+
     def __call__(self, function: Function) -> Function:
         """Makes `@distrilock.lock(...)` a decorator like `@distrilock.locked(...)`. Prefer that
         one: by now `lock` has waited for the locks once, so this releases them, and warns."""

@@ -36,6 +36,8 @@ def check(call: str, given: Iterable[str], options: List[str]) -> None:
 def _remedy(name: str, options: List[str]) -> str:
     if name == "blocking" and "wait" in options:
         return "; it waits unless you tell it not to: use wait=0 to try once"
+    if name == "pool" and "take" in options:
+        return '; use distrilock.Pool("NAME") in place of the name of a lock'
     if name not in _TIME_LIMITS:
         return ""
     if "wait" in options:

@@ -65,6 +65,25 @@ MISTAKES: List[Tuple[str, str]] = [
     ("lock(name='a')", "BadRequestError"),
     ("lock('a', timeout=5)", r"^TypeError..lock\(\).*'timeout'; use wait=SECONDS.*are: wait, .*on_lost, server, name"),
     ("lock('a').release(); lock('a', timeout=None)", "TypeError.*use wait=SECONDS"),
+    ("lock(pool='rig')", r"^TypeError.*pool.*; use distrilock.Pool"),
+    ("aio.lock(pool='rig')", r"^TypeError.*pool.*; use distrilock.Pool"),
+    ("Client(pool='rig')", "^TypeError.*'pool'; its options"),
+    (
+        (
+            "async def main():\n with lock('a') as held:\n"
+            "  try:\n   async with held: pass\n"
+            "  except TypeError as error: assert isinstance(error, AttributeError); raise"
+        ),
+        "NotAsyncError.*use distrilock.aio.lock",
+    ),
+    (
+        (
+            "from contextlib import AbstractAsyncContextManager as Manager\n"
+            "with lock('a') as held: assert not isinstance(held, Manager)\n"
+            "assert not hasattr(held, '__aenter__') and not hasattr(type(held), '__aenter__')"
+        ),
+        "^$",
+    ),
     ("lock('a', blocking=False)", "TypeError.*use wait=0"),
     ("lock('a', tokn='secret')", "^(?!.*secret)TypeError.*'tokn'; its options are: .* token,"),
     ("admin.lock('a', timeout=5)", "^TypeError..Client.lock.*use wait=SECONDS.*are: wait, .*on_lost..$"),
