@@ -476,11 +476,12 @@ fn check_without_rules(who: &Identity, right: Right, socket: Option<&Path>) -> R
     let remedy = match (&who.origin, socket) {
         (Origin::Unix(_), _) => "use this Unix socket as root or as the daemon's user".to_owned(),
         (_, Some(socket)) => format!(
-            "only its Unix socket tells the daemon who you are; on its host, as root or as the daemon's user, use --server {}",
+            "run it on {}, as root or as the daemon's user, with --server {}",
+            host_name(),
             shell::word(&format!("unix:{}", socket.display()))
         ),
         (_, None) => {
-            "only a Unix socket tells the daemon who you are, and it has none; add --tcp unix:PATH to its options"
+            "the daemon allows that only through a Unix socket, and has none; add --tcp unix:PATH to its options"
                 .to_owned()
         }
     };

@@ -311,7 +311,8 @@ pub(super) struct LastRunOptions {
     #[arg(long, conflicts_with = "forget")]
     pub(super) json: bool,
 
-    /// Forget all runs and keys under NAME, as for a retired job. The next run is due at once
+    /// Forget all runs and keys under NAME, as for a retired job. If anything still starts the
+    /// job, it runs again
     #[arg(long, requires = "names")]
     pub(super) forget: bool,
 

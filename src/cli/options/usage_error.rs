@@ -103,12 +103,13 @@ pub(crate) enum UsageError {
     ManOfVerb(String),
     #[error("--seconds has to be more than 0")]
     NoBenchTime,
-    #[error("--join says what to do with the result of another run, and needs --once-per TIME")]
+    #[error("--join waits for another run of a scheduled job, and needs --once-for KEY or --once-per TIME")]
     JoinsNothing,
-    #[error("--late-after says when a scheduled job is late, and needs --once-per TIME")]
+    #[error("--late-after says when a scheduled job is late, and needs --once-per TIME or --once-for KEY")]
     LateWithoutSchedule,
     #[error(
-        "--force runs a scheduled job that is not due, and needs --once-per TIME; it takes no lock from its holder"
+        "--force runs a scheduled job that is not due, and needs --once-per TIME or --once-for KEY; it takes no \
+         lock from its holder"
     )]
     ForcesNothing,
     #[error("--replace has to wait for the lock, so it does not fit try, -n, -w 0, or --once-per without --join")]
@@ -141,12 +142,20 @@ pub(crate) const OPTION_SYNONYMS: &Synonyms = &[
 
 /// Guesses that no single word can replace: the verb, its guessed options without their dashes, and
 /// what may be meant. Without a verb, the words are guessed verbs.
-const EXPLAINED_WORDS: [(Option<&str>, &[&str], &str); 5] = [
+const EXPLAINED_WORDS: [(Option<&str>, &[&str], &str); 8] = [
     (
         None,
         &["once", "run-once", "migrate", "migration"],
         "a run that happens once for each key, as in: distrilock run --once-for v42 migrate ./migrate.sh",
     ),
+    (
+        None,
+        &["rerun", "re-run"],
+        "the job's own command line with --force, as in: distrilock run --once-per day --force nightly ./backup.sh",
+    ),
+    (Some("elect"), &["status"], WHO_HOLDS),
+    // An option after the name is looked up under `run`, even if the verb is `elect`.
+    (Some("run"), &["status"], WHO_HOLDS),
     (None, &["host", "hosts"], "cert, which admits, lists and retires hosts; see: distrilock cert -h"),
     (Some("run"), &["timezone", "time-zone", "tz"], "a period with a time zone, as in --once-per day@Europe/Paris"),
     (
@@ -160,6 +169,8 @@ const EXPLAINED_WORDS: [(Option<&str>, &[&str], &str); 5] = [
         "run --force, which runs a job again, or last-run --forget, which forgets all its runs and keys",
     ),
 ];
+
+const WHO_HOLDS: &str = "the verb who, which shows the holder of a lock, as in: distrilock who NAME";
 
 /// What may be meant by an unknown option of this verb, or by an unknown verb. It continues the
 /// words "you may mean".

@@ -14,6 +14,8 @@
 //! | `db ./job` | `run db ./job` | [`for_name_in_place_of_verb`] |
 //! | `-n run db ./job` | `run -n db ./job` | [`for_option_before_verb`] |
 //! | `lock db ./job` | `run db ./job` | [`for_verb_without_command`] |
+//! | `who` | `ls` | [`for_missing_name`] |
+//! | `who rig rig2` | `who rig --member rig2` | [`for_second_name`] |
 //! | `who shop/main` | `who name:shop/main` | [`for_text_as_name`] |
 //!
 //! Throughout, `words` are the arguments without the program's name, and `words[at]` is the one
@@ -64,6 +66,9 @@ const LISTS: [(&[&str], &[&str]); 5] = [
 /// What people type as a verb to release a lock. There is no such verb.
 const RELEASE_WORDS: [&str; 9] = ["unlock", "ulock", "nlock", "unhold", "release", "free", "rm", "remove", "delete"];
 
+/// The verbs that report on the locks that the user names.
+const EXPLAINING_VERBS: [&str; 2] = ["who", "peek"];
+
 /// Returns what to write instead of these arguments, if there is a guess, and removes clap's tips
 /// where they would mislead.
 pub(crate) fn hint(error: &mut Error, arguments: &[OsString]) -> Option<String> {
@@ -91,8 +96,23 @@ fn guess(error: &Error, words: &[&str]) -> Option<String> {
             Some("if NUMBER is $DISTRILOCK_FENCE, it is empty here: distrilock run sets it with --fence".to_owned())
         }
         ErrorKind::MissingRequiredArgument if verb_of(words)? == "run" => for_key_of_job(error, words),
+        ErrorKind::MissingRequiredArgument => for_missing_name(words),
         _ => None,
     }
+}
+
+/// The hint for `who` or `peek` without a name, which is meant to show all locks.
+fn for_missing_name(words: &[&str]) -> Option<String> {
+    let verb = verb_of(words).filter(|verb| EXPLAINING_VERBS.contains(&verb.as_str()))?;
+    let verb_at = words.iter().position(|word| *word == verb)?;
+    let line = if_valid(&[&words[..verb_at], &["ls"], &words[verb_at + 1..]])?;
+    Some(format!("to list all locks: {line}"))
+}
+
+/// The hint if `words[at]` follows the name of `who` or `peek`, as a member does for `pause`.
+fn for_second_name(words: &[&str], at: usize) -> Option<String> {
+    let line = if_valid(&[&words[..at], &["--member"], &words[at..]])?;
+    Some(format!("to ask about a member of a pool: {line}; to ask about several locks, separate them with commas"))
 }
 
 /// The hint for a `--key` that has no `--cert` and is no file, and so may be the key of a job.
@@ -295,6 +315,9 @@ fn for_unknown_argument(words: &[&str], at: usize) -> Option<String> {
     }
     if verb == "status" && !words[at].starts_with('-') {
         return for_status_of_name(words);
+    }
+    if EXPLAINING_VERBS.contains(&verb.as_str()) && !words[at].starts_with('-') {
+        return for_second_name(words, at);
     }
     // `help` takes one word, so `help pool set` has to be `pool set --help`.
     if let ["help", verbs @ ..] = words {

@@ -287,7 +287,7 @@ fn last_known(lock: &LockView) -> impl Iterator<Item = String> {
 /// The result is not escaped.
 fn details(holder: &SessionInfo) -> String {
     let mut details = vec![match (&holder.node, holder.node_pid) {
-        (None, _) => format!("session {} of the daemon that was asked", holder.session),
+        (None, _) => format!("session {}", holder.session),
         (Some(node), None) => format!("session {} of the daemon at {node}", holder.session),
         (Some(node), Some(pid)) => format!("session {} of the daemon at {node} (pid {pid})", holder.session),
     }];

@@ -3,7 +3,6 @@
 //! holder can write the record. A mere report takes no lock: a run that started meanwhile would be
 //! skipped.
 
-use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use super::forgotten::{self, Keys};
@@ -111,7 +110,7 @@ async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<Outco
         }
         Err(error) => return Err(CommandError::Acquire { server: client.server().clone(), error, cause }),
     };
-    let mut text = "the next run is due at once".to_owned();
+    let mut text = "forgotten".to_owned();
     // A job whose runs have all failed may have an attempt, but no run that counts.
     if listed.attempt.is_none() && matches!(held.last_run().await, Ok(None)) {
         message(&escaped(&format!(
@@ -119,13 +118,10 @@ async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<Outco
             shown(name.as_str())
         )));
         point_to_option(name.as_str());
-        // Scripts may compare the usual line, so only a person gets another.
-        if io::stdout().is_terminal() {
-            "there is no run to forget".clone_into(&mut text);
-        }
+        "there is no run to forget".clone_into(&mut text);
     }
     if let Some(rest) = forgotten::describe(client, names, name, Keys::from_view(&listed)).await {
-        text += &format!("; also forgotten: {rest}");
+        text = format!("forgotten, along with {rest}");
     }
     // `Duration::MAX` makes the daemon forget the earlier runs.
     held.record_run(Duration::MAX, None).await.map_err(CommandError::record(client))?;
