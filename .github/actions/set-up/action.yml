@@ -10,6 +10,9 @@ runs:
   using: composite
   steps:
     - uses: mamba-org/setup-micromamba@v3
+    - uses: actions/setup-node@v6
+      with:
+        node-version: 24
     - shell: bash
       env:
         RUST: ${{ inputs.rust }}
