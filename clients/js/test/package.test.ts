@@ -21,6 +21,12 @@ test("the package has the daemon's version, and no dependencies", async () => {
   assert.equal(dependencies, undefined);
 });
 
+test("the installed package names its repository, and has no script that npm would warn of", () => {
+  const { repository, scripts } = JSON.parse(readFileSync(join(cwd, "node_modules/distrilock/package.json"), "utf8"));
+  assert.match(repository.url, /^git\+/);
+  assert.equal(scripts, undefined);
+});
+
 test("the programs of the manual run alone and beside a holder, and the types need nothing else", async (t) => {
   // Clients of the Unix socket may change the settings.
   const { unix: server } = await daemon(t);
