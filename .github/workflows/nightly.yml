@@ -32,6 +32,8 @@ jobs:
         labs:
           - mutations
           - soak
+          # It builds with the oldest Rust that Cargo.toml allows.
+          - crates
           - fight releases clients omissions models fuzz tls years readme
           - nfs three-hosts standby ceph
           - package systemd turns benchmarks
