@@ -94,7 +94,7 @@ fn a_run_that_does_not_count() {
     assert!(says(&server, &["last-run", "x"]).contains(" and succeeded after "));
     assert_eq!(run("exit 5"), 0, "it is not due");
     assert_eq!((&lock()["last_run"]["period_ms"], &lock()["last_attempt"]["status"]), (&json!(86_400_000), &json!(0)));
-    assert_eq!(says(&server, &["last-run", "--forget", "x"]), "x: forgotten\n");
+    assert_eq!(says(&server, &["last-run", "--forget", "x"]), "x: the next run is due at once\n");
     assert_eq!(says(&server, &["last-run", "x"]), "x: no run is recorded\n");
 }
 
@@ -155,7 +155,7 @@ fn mail_from_cron() {
     let failed = mail("echo much; exit 3");
     assert!(failed.starts_with("backup: status 3 on ") && failed.lines().count() == 1, "{failed}");
     assert_eq!(mail("echo again; exit 3"), "");
-    assert_eq!(says(&daemon.tcp(), &["last-run", "--forget", "nightly"]), "nightly: forgotten\n");
+    assert_eq!(says(&daemon.tcp(), &["last-run", "--forget", "nightly"]), "nightly: the next run is due at once\n");
     assert_eq!(mail("echo much"), "");
     // Another host is still at it.
     let mut holder = V1::connect(&daemon.tcp());

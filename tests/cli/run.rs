@@ -244,7 +244,7 @@ fn last_run_says_when_a_job_ran_and_is_due() {
     }
     drop(holder);
     eventually("x is free", || says(&["peek", "x"]).0 == 0);
-    assert_eq!(says(&["last-run", "--forget", "x"]), (0, "x: forgotten\n".into()));
+    assert_eq!(says(&["last-run", "--forget", "x"]), (0, "x: the next run is due at once\n".into()));
     assert_eq!(says(&["last-run", "x"]), (0, "x: no run is recorded\n".into()));
     assert_eq!(says(&run), (0, "ran\n".into()));
     let mut holder = V1::connect(&server);

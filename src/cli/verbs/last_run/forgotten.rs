@@ -1,6 +1,8 @@
 //! What `--forget` drops besides a job's last run. A name has one record, which holds all served
 //! keys and the runs of every job that shares the name, and it can only be cleared as a whole.
 
+use std::io::{self, IsTerminal};
+
 use crate::cli::options::names::Names;
 use crate::explain::LockView;
 use distrilock_client::{Client, LockName};
@@ -40,11 +42,11 @@ pub(super) async fn describe(client: &Client, names: &Names, name: &LockName, ke
         1 => parts.push("the runs of 1 job with this and other names".to_owned()),
         count => parts.push(format!("the runs of {count} jobs with this and other names")),
     }
-    // The one key of an ordinary daily job is the date of its last run. Past dates matter, since a
-    // backfill may have served some of them.
+    // Scripts may compare the line of an ordinary daily job, so only a person is told of its past
+    // dates. They matter if a backfill has served some of them.
     let is_ordinary = keys == Keys::Periods && record.other_jobs == 0;
     let has_past_dates = record.keys > 1;
-    if !is_ordinary || has_past_dates {
+    if !is_ordinary || (has_past_dates && io::stdout().is_terminal()) {
         match record.keys {
             0 => {}
             1 => parts.push("1 served key, which can run again".to_owned()),

@@ -3,6 +3,7 @@
 //! holder can write the record. A mere report takes no lock: a run that started meanwhile would be
 //! skipped.
 
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use super::forgotten::{self, Keys};
@@ -110,19 +111,24 @@ async fn forget(client: &Client, names: &Names, name: &LockName) -> Result<Outco
         }
         Err(error) => return Err(CommandError::Acquire { server: client.server().clone(), error, cause }),
     };
-    let mut text = "forgotten".to_owned();
     // A job whose runs have all failed may have an attempt, but no run that counts.
-    if listed.attempt.is_none() && matches!(held.last_run().await, Ok(None)) {
+    let is_unknown = listed.attempt.is_none() && matches!(held.last_run().await, Ok(None));
+    if is_unknown {
         message(&escaped(&format!(
             "no run is recorded under {}; to see the jobs: {DISTRILOCK} last-run",
             shown(name.as_str())
         )));
         point_to_option(name.as_str());
-        "there is no run to forget".clone_into(&mut text);
     }
-    if let Some(rest) = forgotten::describe(client, names, name, Keys::from_view(&listed)).await {
-        text = format!("forgotten, along with {rest}");
-    }
+    let rest = forgotten::describe(client, names, name, Keys::from_view(&listed)).await;
+    // Scripts may compare the line, so only a person gets the plainer words.
+    let text = match (io::stdout().is_terminal(), rest) {
+        (true, Some(rest)) => format!("forgotten, along with {rest}"),
+        (true, None) if is_unknown => "there is no run to forget".to_owned(),
+        (true, None) => "forgotten".to_owned(),
+        (false, Some(rest)) => format!("the next run is due at once; also forgotten: {rest}"),
+        (false, None) => "the next run is due at once".to_owned(),
+    };
     // `Duration::MAX` makes the daemon forget the earlier runs.
     held.record_run(Duration::MAX, None).await.map_err(CommandError::record(client))?;
     held.release().await.map_err(CommandError::request(client))?;
