@@ -131,7 +131,7 @@ fn nobody_is_kicked() {
         assert!(status == code && said.contains(part), "{arguments:?}: {status} {said}");
     }
     let denied = ended(command(&place.daemon.tcp(), &["kick", "y", "--reason", "r"]));
-    assert!(denied.code() == 77 && denied.err.contains("Unix socket"), "{}", denied.err);
+    assert!(denied.code() == 77 && denied.err.contains("as the daemon's user, with --server unix:"), "{}", denied.err);
     here.ping();
     holder.ping();
 }

@@ -130,7 +130,7 @@ fn every_pair() -> impl Iterator<Item = Cases> {
 #[test]
 fn no_option_is_missing() {
     let without_row =
-        ["--command", "--once-for", "--max-hold", "--ci", "--verbose", "--silence-max", "--quiet", "--help"];
+        ["--command", "--once-for", "--force", "--max-hold", "--ci", "--verbose", "--silence-max", "--quiet", "--help"];
     let help = ended(command("", &["run", "--help"])).out;
     let lines = ["\nOptions:\n", "\nLock options:\n"].into_iter().flat_map(|heading| {
         let (_, section) = help.split_once(heading).expect("the heading");

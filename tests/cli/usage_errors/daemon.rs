@@ -77,7 +77,7 @@ fn the_advice_of_a_denial_works() {
     let advised = format!("distrilock $({denied} 2>&1 | grep -o -- '--server [^;]*') pause a --reason test");
     check([typed(denied)
         .status(77)
-        .says("Unix socket")
+        .says("as the daemon's user, with --server unix:")
         .then(typed(&format!("DISTRILOCK_SERVER=$TCP; {advised}")).prints("paused"))]);
 }
 
