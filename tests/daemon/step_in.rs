@@ -145,7 +145,8 @@ fn who_may_step_in() {
     let mut holder = place.client();
     holder.acquire("nightly");
     let refused = place.client().request(json!({"op": "kick", "lock": "nightly", "reason": "mine"}));
-    assert!(refused["error"] == "denied" && refused["message"].as_str().unwrap().contains("Unix socket"), "{refused}");
+    let message = refused["message"].as_str().unwrap();
+    assert!(refused["error"] == "denied" && message.contains("with --server unix:"), "{refused}");
     assert_eq!(place.client().request(json!({"op": "drain"}))["error"], "denied");
     assert_eq!(place.client().request(json!({"op": "drain", "summary": true}))["error"], "denied");
     holder.ping();
