@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::path::Path;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use distrilock_testing::{Daemon, V1, eventually, lock_file};
 use nix::fcntl::{FcntlArg, fcntl};
@@ -16,8 +16,10 @@ const LOCK: &str = "busy";
 /// How long each holder works.
 const JOB: Duration = Duration::from_millis(5);
 
-/// Four times as long as a turn that is not extended.
-const LONG_TURN: Duration = Duration::from_millis(400);
+/// It logs when it extends a turn.
+fn daemon() -> Daemon {
+    Daemon::setup().flag("--log", "trace").start()
+}
 
 /// Two sessions that pass the lock to each other, so that one waits at each release.
 struct BusyLock {
@@ -33,32 +35,21 @@ impl BusyLock {
         let mut holder = V1::connect(&daemon.tcp());
         holder.acquire(LOCK);
         let mut busy = Self { holder, next: V1::connect(&daemon.tcp()), file: open(&daemon.file(LOCK)) };
-        eventually("the lock is passed on without a pause", || busy.has_a_long_turn());
+        eventually("a turn is extended", || {
+            busy.pass_on();
+            daemon.said().contains(&format!("the turn of {LOCK} is extended"))
+        });
         busy
     }
 
-    fn has_a_long_turn(&mut self) -> bool {
-        let begun = Instant::now();
-        while begun.elapsed() < LONG_TURN {
-            if !self.pass_on() {
-                return false;
-            }
-        }
-        true
-    }
-
-    /// Returns whether the file was locked right after the release.
-    fn pass_on(&mut self) -> bool {
+    fn pass_on(&mut self) {
         self.next.send(&json!({"id": "next", "op": "acquire", "lock": LOCK, "wait_ms": null}));
         self.next.ping();
         thread::sleep(JOB);
         self.holder.release(LOCK);
-        let mut found = whole_file();
-        fcntl(&self.file, FcntlArg::F_OFD_GETLK(&mut found)).expect("the file is open");
         let reply = self.next.receive();
         assert_eq!(reply["ok"], true, "{reply}");
         std::mem::swap(&mut self.holder, &mut self.next);
-        i32::from(found.l_type) != F_UNLCK
     }
 
     /// Keeps the lock busy until `contender` has returned. It has to release what it gets.
@@ -89,7 +80,7 @@ fn block_and_unlock(file: &File) {
 /// A program opens the file and blocks in F_SETLKW.
 #[test]
 fn a_blocking_program_gets_its_turn() {
-    let daemon = Daemon::start();
+    let daemon = daemon();
     let path = daemon.file(LOCK);
     BusyLock::without_pauses(&daemon).serve(move || block_and_unlock(&open(&path)));
 }
@@ -97,7 +88,7 @@ fn a_blocking_program_gets_its_turn() {
 /// A program opens the file once, and polls with F_SETLK.
 #[test]
 fn a_polling_program_gets_its_turn() {
-    let daemon = Daemon::start();
+    let daemon = daemon();
     let path = daemon.file(LOCK);
     BusyLock::without_pauses(&daemon).serve(move || {
         let file = open(&path);
@@ -108,7 +99,7 @@ fn a_polling_program_gets_its_turn() {
 /// A program opens and closes the file for each try, as the original's daemon does.
 #[test]
 fn a_program_that_opens_the_file_for_each_try_gets_its_turn() {
-    let daemon = Daemon::start();
+    let daemon = daemon();
     let path = daemon.file(LOCK);
     BusyLock::without_pauses(&daemon).serve(move || {
         eventually("the file can be locked", || lock_file(&open(&path), F_WRLCK));
@@ -118,7 +109,7 @@ fn a_program_that_opens_the_file_for_each_try_gets_its_turn() {
 /// A program has had the file open all along, so the daemon cannot see that it begins to wait.
 #[test]
 fn a_program_that_is_not_seen_gets_its_turn() {
-    let daemon = Daemon::start();
+    let daemon = daemon();
     let mut busy = BusyLock::without_pauses(&daemon);
     let file = busy.file.try_clone().unwrap();
     busy.serve(move || block_and_unlock(&file));
@@ -127,7 +118,7 @@ fn a_program_that_is_not_seen_gets_its_turn() {
 /// A session of a daemon without a board waits for the lock.
 #[test]
 fn another_daemon_gets_its_turn() {
-    let daemon = Daemon::start();
+    let daemon = daemon();
     let other = Daemon::setup().directory(daemon.directory()).flag("--no-board", "--linger=2").start();
     let mut waiter = V1::connect(&other.tcp());
     BusyLock::without_pauses(&daemon).serve(move || {

@@ -31,6 +31,7 @@ mod pool_views;
 mod pools;
 mod queue;
 mod resources;
+mod slow_disk;
 mod sockets;
 mod step_in;
 mod tls;

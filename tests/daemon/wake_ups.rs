@@ -106,11 +106,13 @@ fn only_an_exclusive_holder_announces_its_wake_up() {
 #[test]
 fn a_wake_up_comes_when_readers_may_join() {
     let (one, two) = two();
-    let mut clients = [&one, &one, &two].map(|daemon| V1::connect(&daemon.tcp()));
+    let mut clients = [&one, &one, &two, &two].map(|daemon| V1::connect(&daemon.tcp()));
     clients[0].acquire("readers");
     wait_for(&mut clients[1], "readers", "shared");
     eventually("it is connected", || said(&one, ".sock: connected") > 0);
     wait_for(&mut clients[2], "readers", "shared");
+    // A poll may let the reader join first. With this writer, its daemon still waits for the name.
+    wait_for(&mut clients[3], "readers", "exclusive");
     eventually("it is known", || wake_ups(&two) > 0);
     clients[0].release("readers");
     granted(&mut clients[1], "readers");

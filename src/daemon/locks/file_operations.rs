@@ -273,6 +273,11 @@ impl Locks {
         if matches!(call.request.step, OnceStep::Begin) {
             // If the earlier failure has not been repaired, this run meets it again.
             self.telemetry.unwritten_records.clear(name);
+            // A start that is refused in the queue writes nothing. From here on it would count
+            // although its job does not run, so each of its three files gets another timeout.
+            if self.storage.lock_dir.network().is_none() {
+                self.storage.threads.allow_more_time(name, clock::span(self.storage.timeout * 3));
+            }
         }
         let log = |fault: &Fault| {
             self.telemetry.log.fault(name, fault);

@@ -21,9 +21,8 @@ impl Locks {
         // the settings that is confirmed while it is being created.
         self.keeper_file.set(Arc::clone(&own)).expect("the daemon starts only once");
         self.report_keeper_file_creation(&created);
-        if created.is_ok() {
-            own.sync_soon();
-        }
+        // Grants wait for the end of this, even if there is no file.
+        own.sync_soon();
     }
 
     /// Creates the keeper file again: in place of the existing one, or because earlier attempts

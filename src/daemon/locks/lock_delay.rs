@@ -1,10 +1,13 @@
 //! Tells the other daemons how long they have to wait for this daemon's holders if it is killed
 //! together with its keeper.
 
+use std::sync::Arc;
+
 use distrilock_engine::time::{Millis, Moment};
 
 use super::Locks;
 use crate::daemon::storage::Promise;
+use crate::daemon::storage::keeper_file::KeeperFile;
 use crate::daemon::storage::roster;
 
 impl Locks {
@@ -19,17 +22,34 @@ impl Locks {
         }
     }
 
-    /// Call this before a request can be granted. The keeper file is all that a loss of power
-    /// leaves of this daemon's holders, so the disk must have it first. This waits for one sync
-    /// after the start, and for one whenever a client needs a longer delay than all before it.
-    ///
-    /// A file server has the delay in the roster, and outlives this host.
+    /// Returns the keeper file if grants have to wait for it. It is all that a loss of power leaves
+    /// of this daemon's holders. A file server has the delay in the roster, and outlives this host.
     #[inline]
-    pub(crate) fn await_saved_lock_delay(&self) {
-        if self.storage.lock_dir.network().is_none()
-            && let Some(keeper_file) = self.keeper_file.get()
-        {
-            keeper_file.await_saved();
+    fn local_keeper_file(&self) -> Option<&Arc<KeeperFile>> {
+        if self.storage.lock_dir.network().is_some() { None } else { self.keeper_file.get() }
+    }
+
+    /// Whether a session with this `delay` may be granted locks. That takes one sync after the
+    /// start, and one whenever a client needs a longer delay than all before it.
+    #[inline]
+    pub(crate) fn is_lock_delay_saved(&self, delay: impl FnOnce() -> Millis) -> bool {
+        self.local_keeper_file().is_none_or(|file| file.is_delay_saved() || file.has_saved(delay()))
+    }
+
+    /// Completes when [`Self::is_lock_delay_saved`] holds for `delay`.
+    pub(crate) fn lock_delay_saved(&self, delay: Millis) -> impl Future<Output = ()> + Send + use<> {
+        let file = self.local_keeper_file().cloned();
+        async move {
+            if let Some(file) = file {
+                file.saved(delay).await;
+            }
+        }
+    }
+
+    /// Blocks the thread until the disk has the longest delay so far.
+    pub(crate) fn save_lock_delay(&self) {
+        if let Some(file) = self.local_keeper_file() {
+            file.save_delay();
         }
     }
 

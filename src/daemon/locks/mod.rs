@@ -106,7 +106,7 @@ pub(crate) enum Source<'a> {
 /// - `keeper_file` maintains the keeper file: `create_keeper_file`, `renew_keeper_file`,
 ///   `lacks_keeper_file`.
 /// - `lock_delay` sets how long others wait after a crash: `raise_lock_delay`,
-///   `await_saved_lock_delay`, `promise_until`.
+///   `is_lock_delay_saved`, `lock_delay_saved`, `save_lock_delay`, `promise_until`.
 /// - `revocation` tells holders to stop: `revoke`, `revoke_by_rules`.
 /// - `replacing` implements `replace`: `replace_by`, `replace_older`, `keep_replaceable`,
 ///   `inherit`.
@@ -269,6 +269,7 @@ impl Locks {
         if let Input::Elapsed(Timer::Quantum(name)) = &input
             && engine.try_extend_turn(name, effects, |file| self.storage.lock_dir.check_is_private(file))
         {
+            tracing::trace!("the turn of {name} is extended");
             return;
         }
         // A completed file operation may lead to a grant (I3). So the engine first has to learn

@@ -81,6 +81,8 @@ struct InFlight {
 struct Call {
     /// The moment at which it was queued or started.
     since: Moment,
+    /// The time that it may take beyond the storage timeout.
+    extra_time: Millis,
     /// Whether it has already been reported as stalled.
     is_stalled: bool,
 }
@@ -181,8 +183,15 @@ impl StorageThreads {
     }
 
     pub(super) fn started(&self, name: &LockName) {
-        let call = Call { since: clock::now(), is_stalled: false };
+        let call = Call { since: clock::now(), extra_time: Millis::ZERO, is_stalled: false };
         locked(&self.under_way).calls.insert(name.clone(), call);
+    }
+
+    /// Makes the timeout of a name's operation count from the end of `time` from now.
+    pub(super) fn allow_more_time(&self, name: &LockName, time: Millis) {
+        if let Some(call) = locked(&self.under_way).calls.get_mut(name) {
+            call.extra_time = clock::now().since(call.since) + time;
+        }
     }
 
     pub(super) fn completed(&self, name: &LockName) {
@@ -224,7 +233,7 @@ impl StorageThreads {
         let mut under_way = locked(&self.under_way);
         let mut stalled = Vec::new();
         for (name, call) in &mut under_way.calls {
-            if now.since(call.since) >= timeout {
+            if now.since(call.since) >= timeout + call.extra_time {
                 stalled.push(StalledCall { name: name.clone(), is_new: !call.is_stalled });
                 call.is_stalled = true;
             }

@@ -97,6 +97,8 @@ impl Daemon {
     async fn hand_over_or_stop(&mut self, signal: StopSignal, signals: &mut Signals) -> Exit {
         let mut writer = None;
         if signal == StopSignal::Restart {
+            // Holders are still served during this wait, which the hand-over would otherwise make.
+            self.shared.locks.lock_delay_saved(Millis(u64::MAX)).await;
             writer = self.take_store_writer().await;
             // Holders that lost their locks while the file server was silent get their time to
             // stop: the server may have kept those locks, and frees them when this process ends.

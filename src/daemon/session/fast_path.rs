@@ -17,6 +17,7 @@ impl Session {
         self.is_attentive()
             && self.requests.is_empty()
             && self.work.is_empty()
+            && self.postponed.is_none()
             && self.watching.is_none()
             && self.revoked.is_none()
     }
@@ -53,7 +54,6 @@ impl Session {
             return None;
         }
         let fencing = if want.fence { Fencing::Fenced } else { Fencing::Unfenced };
-        self.shared.locks.await_saved_lock_delay();
         let locked = self.shared.locks.try_fast_grant(lock, fencing, self.id, &self.mailbox)?;
         self.held.insert(lock.clone());
         self.mailbox.facts.set_lock_count(self.held.len());

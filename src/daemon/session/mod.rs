@@ -28,6 +28,7 @@ mod job;
 mod notices;
 mod once;
 mod pending;
+mod postponed;
 mod queries;
 mod refused;
 mod rights;
@@ -64,6 +65,7 @@ pub(crate) use hand_over::HandedSession;
 use held::Held;
 use job::Nesting;
 use pending::{Pending, PendingRequests, ReplyTo, RequestKind};
+use postponed::Postponed;
 pub(crate) use queries::listing::PartialListing;
 pub(crate) use queries::peek::Scope;
 use rights::is_about_held;
@@ -81,6 +83,8 @@ use work::Work;
 ///   `request_v1`, `reply_v1`, `reply`, `refuse`, `send_refused`.
 /// - `fast_path` serves uncontended requests: `try_fast_answer`, `try_fast_acquire`,
 ///   `try_fast_release`, `is_quiet`.
+/// - `postponed` keeps an acquire back until the disk has the lock delay: `must_postpone`,
+///   `postpone`, `resume_postponed`.
 /// - `notices` handles the answers of the engine: `read_notices`, `handle`.
 /// - `work` does whatever takes more than a turn: `begin`, `run_work`, `step`, `refuse_waits`.
 /// - `acquire::admission` decides what may be acquired: `admit`, `refusal_by_settings`,
@@ -116,14 +120,16 @@ pub(crate) struct Session {
     /// Whether something since the last reading of notices may have closed a cycle of sessions
     /// that wait for each other.
     needs_deadlock_check: bool,
-    /// The last request whose wait was cancelled.
-    last_cancelled: Option<RequestId>,
+    /// The last request whose wait was cancelled. The box keeps idle sessions small.
+    last_cancelled: Option<Box<RequestId>>,
     /// Why the session is over. It may still keep its locks for a lock delay.
     end: Option<End>,
     /// Set while the client's `bye` is unanswered.
     bye: Option<Box<Bye>>,
     /// Work that did not fit into one time slice, and continues in the session's later turns.
     work: VecDeque<Work>,
+    /// Set while an acquire waits for the disk to have the session's lock delay.
+    postponed: Option<Box<Postponed>>,
     /// Whether the daemon is restarting, and its next process will continue the session.
     hands_over: bool,
     reading: Reading,
@@ -195,6 +201,7 @@ impl Session {
             end: None,
             bye: None,
             work: VecDeque::new(),
+            postponed: None,
             hands_over: false,
             reading: Reading::Idle,
             unread: false,
@@ -232,8 +239,11 @@ impl Session {
 
     /// Whether the session may handle its next message. It must wait while a request of version 0.1
     /// is unanswered, since those are answered in order, and while too many requests are
-    /// unanswered.
+    /// unanswered or postponed.
     fn can_receive(&self) -> bool {
+        if self.postponed.as_ref().is_some_and(|postponed| !postponed.takes_more()) {
+            return false;
+        }
         self.is_attentive() && !self.requests.any_of_v0() && !self.asks_too_much()
     }
 
@@ -256,6 +266,21 @@ impl Session {
             }
         };
         self.count(&incoming);
+        if let Incoming::V1(Ok(request)) = &incoming
+            && agreement::is_withdrawn(request, &input[bytes..], &self.codec)
+        {
+            self.agreement = Agreement::Refused;
+        }
+        if self.must_postpone(&incoming) {
+            self.postpone(incoming);
+        } else {
+            self.handle_message(incoming, out);
+        }
+        Some(bytes)
+    }
+
+    #[inline]
+    fn handle_message(&mut self, incoming: Incoming, out: &mut Vec<u8>) {
         match incoming {
             Incoming::Nothing => {}
             Incoming::Closed => self.end_by(End::Goodbye),
@@ -264,15 +289,9 @@ impl Session {
                 self.refuse_restricted(request.id.as_ref(), out);
             }
             Incoming::V0(request, form) => self.request_v0(&request, form, out),
-            Incoming::V1(Ok(request)) => {
-                if agreement::is_withdrawn(&request, &input[bytes..], &self.codec) {
-                    self.agreement = Agreement::Refused;
-                }
-                self.request_v1(request, out);
-            }
+            Incoming::V1(Ok(request)) => self.request_v1(request, out),
             Incoming::V1(Err(Rejected { id, error, message })) => self.refuse(id.as_ref(), error, &message, out),
         }
-        Some(bytes)
     }
 
     fn count(&self, incoming: &Incoming) {
@@ -381,6 +400,7 @@ impl Session {
     fn end_by(&mut self, end: End) {
         self.end = Some(end);
         self.work.clear();
+        self.postponed = None;
     }
 
     /// If the session is already over, the first reason stands.

@@ -74,7 +74,12 @@ impl Session {
             Notice::Answer { name, request, answer } => self.on_answer(&name, request, answer, out),
             Notice::Lost { name, reason } => self.on_lost(&name, reason, out),
             Notice::Doubt { name, valid_for } => self.on_doubt(&name, valid_for, out),
-            Notice::Ready(ticket) => self.stop_awaiting(|_, awaited| awaited == ticket),
+            Notice::Ready(ticket) => {
+                self.stop_awaiting(|_, awaited| awaited == ticket);
+                if let Some(postponed) = &mut self.postponed {
+                    postponed.on_ready(ticket);
+                }
+            }
             Notice::SettingsChanged(request) => self.drive(request, AcquireInput::SettingsChanged, out),
             Notice::NewSnapshot => self.on_new_snapshot(),
             Notice::Revoked(revocation) => self.revoke(&revocation, out),

@@ -62,6 +62,9 @@ impl Session {
             Wake::Deadline => self.expire(Instant::now(), slice, out),
             Wake::Work => self.run_work(slice, out),
         }
+        if self.postponed.is_some() {
+            self.resume_postponed(out);
+        }
         // Unfinished work goes before further messages.
         let has_work_left = wake == Wake::Work && self.work_needs().is_some();
         let held_back = if has_work_left { !input.is_empty() } else { self.receive_all(input, slice, out) };
@@ -89,6 +92,11 @@ impl Session {
             && deadline.is_none_or(|of_requests| revoked.until < of_requests)
         {
             deadline = Some(revoked.until);
+        }
+        if let Some(reads_on_at) = self.postponed.as_ref().and_then(|postponed| postponed.reads_on_at)
+            && deadline.is_none_or(|other| reads_on_at < other)
+        {
+            deadline = Some(reads_on_at);
         }
         WaitsFor { message: self.can_receive(), held_back: false, work: self.work_needs(), deadline }
     }

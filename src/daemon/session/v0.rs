@@ -110,7 +110,6 @@ impl Session {
     /// This does not share the checks of version 1, because it has its own words for refusals, and
     /// checks the limits last.
     fn acquire_v0(&mut self, name: &LockName, form: Form, command: u8, out: &mut Vec<u8>) {
-        self.shared.locks.await_saved_lock_delay();
         let name_bytes = name.as_str().as_bytes();
         if self.is_granted_nothing_new() {
             return self.answer_v0(form, command, name_bytes, Outcome::Failed, "the daemon grants nothing new", out);

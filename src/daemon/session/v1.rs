@@ -226,7 +226,7 @@ impl Session {
             }
             // The engine may have granted a single lock a moment before, and then the cancel came
             // too late. A batch is always cancelled, even if `last_cancelled` has moved on since.
-            cancelled = is_batch || self.last_cancelled == Some(number);
+            cancelled = is_batch || self.last_cancelled.as_deref() == Some(&number);
         }
         self.codec.send_v1(&Reply::yes(id, Cancelled { cancelled }), out);
     }

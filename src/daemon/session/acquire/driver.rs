@@ -23,7 +23,6 @@ impl Session {
     /// A request for one lock and one for a list become the same machine, so that they share all
     /// checks and replies.
     pub(in crate::daemon::session) fn acquire(&mut self, id: Option<Id>, op: Op, out: &mut Vec<u8>) {
-        self.shared.locks.await_saved_lock_delay();
         match op {
             Op::Acquire { mut lock, want, wait, replacing, sequence, labels } => {
                 // A session with many waits shares the memory of their names with the engine.

@@ -54,7 +54,7 @@ impl Session {
         out: &mut Vec<u8>,
     ) {
         if matches!(reason, Reason::Engine(Answer::Cancelled)) {
-            self.last_cancelled = Some(acquire.number);
+            self.last_cancelled = Some(Box::new(acquire.number));
         }
         let id = match self.reply_to(acquire) {
             ReplyTo::V1(id) => id,

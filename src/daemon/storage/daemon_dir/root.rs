@@ -1,10 +1,13 @@
 //! [`DaemonDir`]: where `.distrilock/` is, and how its file system has to be treated.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::SystemTime;
 
 use nix::fcntl::OFlag;
 use rustix::fs::{CWD, OFlags};
@@ -14,6 +17,7 @@ use super::errors::{if_exists, is_no_file, is_one_of};
 use super::shared_file::{SharedFile, modified_ms, unix_time};
 use super::sub_dir::{SubDir, names_in, open_at, refresh, remove, sync_directory, unique_name};
 use super::{CLOCK_PREFIX, NAME};
+use crate::base::sync::locked;
 use crate::daemon::storage::mount::Mount;
 use distrilock_engine::time::UnixTime;
 
@@ -34,6 +38,23 @@ pub(crate) struct DaemonDir {
     pub(crate) is_remote: bool,
     /// It is mounted with `nocto`: opening a directory does not refresh its listing (nfs(5)).
     is_nocto: bool,
+    /// For each subfolder, itself and `.distrilock/` as they were when their names were synced.
+    synced_folders: Arc<Mutex<BTreeMap<&'static str, [FolderId; 2]>>>,
+}
+
+/// Tells a directory from an earlier one at its path, whose inode it may have got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FolderId {
+    inode: u64,
+    born: SystemTime,
+}
+
+impl FolderId {
+    /// Returns `None` if the file system keeps no times of birth, or the call fails.
+    fn of(path: &Path) -> Option<Self> {
+        let metadata = fs::metadata(path).ok()?;
+        Some(Self { inode: metadata.ino(), born: metadata.created().ok()? })
+    }
 }
 
 /// A file of `.distrilock/` that was opened, and created first if it was missing.
@@ -57,6 +78,7 @@ impl DaemonDir {
             open_flags: mount.open_flags(),
             is_remote: *mount != Mount::Local,
             is_nocto,
+            synced_folders: Arc::default(),
         }
     }
 
@@ -70,21 +92,30 @@ impl DaemonDir {
     }
 
     /// Makes the name of a new file survive a loss of power. It syncs the file's `subfolder`, if it
-    /// is in one, `.distrilock/` and the lock directory, since any of them may be new as well. A
-    /// file server has saved a name when it confirms its creation.
-    pub(crate) fn sync_names(&self, subfolder: Option<&str>) -> io::Result<()> {
+    /// is in one, and the directories above up to the lock directory, unless they are known to have
+    /// been synced with this very subfolder. A file server has saved a name when it confirms its
+    /// creation.
+    pub(crate) fn sync_names(&self, subfolder: Option<&'static str>) -> io::Result<()> {
         if self.is_remote {
             return Ok(());
         }
-        let subfolder = subfolder.map(|name| self.path.join(name));
-        for directory in subfolder.iter().chain([&self.path, &self.lock_directory]) {
-            match sync_directory(directory) {
-                // The file system cannot sync directories (fsync(2)), or this one cannot be read.
-                Err(error) if is_one_of(&error, &[Errno::INVAL, Errno::ACCESS]) => {}
-                synced => synced?,
-            }
+        let Some(name) = subfolder else { return self.sync_top_folders() };
+        let path = self.path.join(name);
+        // This comes before the syncs, so that a folder which is made meanwhile is not remembered.
+        let ids = FolderId::of(&path).zip(FolderId::of(&self.path)).map(<[FolderId; 2]>::from);
+        sync_if_possible(&path)?;
+        let Some(ids) = ids else { return self.sync_top_folders() };
+        let is_known = locked(&self.synced_folders).get(name) == Some(&ids);
+        if !is_known {
+            self.sync_top_folders()?;
+            locked(&self.synced_folders).insert(name, ids);
         }
         Ok(())
+    }
+
+    fn sync_top_folders(&self) -> io::Result<()> {
+        sync_if_possible(&self.path)?;
+        sync_if_possible(&self.lock_directory)
     }
 
     /// Opens `.distrilock/` in order to open files in it. The descriptor cannot list the directory.
@@ -213,6 +244,14 @@ impl DaemonDir {
         drop(file);
         self.remove(&name);
         Ok(modified_ms(&metadata?))
+    }
+}
+
+fn sync_if_possible(directory: &Path) -> io::Result<()> {
+    match sync_directory(directory) {
+        // The file system cannot sync directories (fsync(2)), or this one cannot be read.
+        Err(error) if is_one_of(&error, &[Errno::INVAL, Errno::ACCESS]) => Ok(()),
+        synced => synced,
     }
 }
 

@@ -1,10 +1,12 @@
 //! [`KeeperFile`]: decides what this daemon's own keeper file says, and when it is written.
 
 use std::fs::{self, File};
+use std::future::poll_fn;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::{Poll, Waker};
 
 use super::record::KeeperRecord;
 use crate::base::clock;
@@ -28,6 +30,12 @@ pub(crate) struct KeeperFile {
     delay_ms: AtomicU64,
     /// The longest `delay_ms` whose write and sync have ended, even if they have failed.
     saved_delay_ms: AtomicU64,
+    /// The tasks that are woken after the next sync.
+    waiters: Mutex<Vec<Waker>>,
+    /// The delay of a holder that declares none.
+    default_delay_ms: u64,
+    /// Whether the file is on a local disk, where grants wait for it.
+    is_local: bool,
     /// The moment until which a holder has been promised its locks, or 0.
     promised_until_ms: AtomicU64,
     /// See [`KeeperRecord::settings`].
@@ -43,6 +51,8 @@ impl KeeperFile {
     pub(crate) fn new(lock_dir: &LockDirectory, delay: Millis) -> Self {
         Self {
             delay_ms: AtomicU64::new(delay.0),
+            default_delay_ms: delay.0,
+            is_local: lock_dir.network().is_none(),
             in_roster: AtomicBool::new(lock_dir.roster.shows_own_names()),
             ..Self::default()
         }
@@ -76,15 +86,39 @@ impl KeeperFile {
     pub(crate) fn raise_to(self: &Arc<Self>, delay: Millis) {
         let has_risen = self.delay_ms.fetch_max(delay.0, Ordering::Relaxed) < delay.0;
         let must_write = has_risen || self.take_due_retry();
-        if must_write && self.spawn(Self::write_and_sync).is_err() {
+        if !must_write {
+            return;
+        }
+        if self.is_local {
+            // Grants wait for this, so it cannot be left to a later holder for lack of a thread.
+            self.sync_soon();
+        } else if self.spawn(Self::write_and_sync).is_err() {
             self.schedule_retry();
         }
     }
 
-    /// Returns once the disk has the file with the longest delay so far. That takes no call, except
-    /// just after the start or a rise of the delay. Like a full disk, a failure holds up no grant.
-    #[inline]
-    pub(crate) fn await_saved(&self) {
+    /// Whether the disk has a delay that is long enough for a holder that has raised it to `delay`.
+    /// Like a full disk, a failure holds up no grant.
+    pub(crate) fn has_saved(&self, delay: Millis) -> bool {
+        self.is_delay_saved() || self.saved_delay_ms.load(Ordering::Acquire) >= delay.0.max(self.default_delay_ms)
+    }
+
+    /// Completes when [`Self::has_saved`] holds. Whoever raises the delay has started the sync.
+    pub(crate) async fn saved(&self, delay: Millis) {
+        poll_fn(|cx| {
+            // This comes before the check, so that no sync can end unnoticed in between.
+            let mut waiters = locked(&self.waiters);
+            if self.has_saved(delay) {
+                return Poll::Ready(());
+            }
+            waiters.push(cx.waker().clone());
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// Blocks until the disk has the file with the longest delay so far.
+    pub(crate) fn save_delay(&self) {
         if self.is_delay_saved() {
             return;
         }
@@ -96,7 +130,7 @@ impl KeeperFile {
     }
 
     #[inline]
-    fn is_delay_saved(&self) -> bool {
+    pub(crate) fn is_delay_saved(&self) -> bool {
         self.saved_delay_ms.load(Ordering::Acquire) >= self.delay_ms.load(Ordering::Relaxed)
     }
 
@@ -159,10 +193,14 @@ impl KeeperFile {
         if let Some(owned) = owned
             && let Err(error) = self.save_into(&owned.file)
         {
-            tracing::warn!("cannot write {}: {error}", owned.path.display());
+            tracing::warn!("cannot sync {}: {error}", owned.path.display());
             self.schedule_retry();
         }
         self.saved_delay_ms.fetch_max(delay_ms, Ordering::Release);
+        let waiters = std::mem::take(&mut *locked(&self.waiters));
+        for waiter in waiters {
+            waiter.wake();
+        }
     }
 
     fn write(&self) {
@@ -300,11 +338,12 @@ mod tests {
         let own = KeeperFile::new(&lock_dir, Millis(10));
         own.create(&lock_dir).unwrap();
         assert!(!own.is_delay_saved());
-        own.await_saved();
+        own.save_delay();
         assert!(own.is_delay_saved());
 
         own.delay_ms.store(27_000, Ordering::Relaxed);
-        own.await_saved();
+        assert!(own.has_saved(Millis(10)) && !own.has_saved(Millis(27_000)));
+        own.save_delay();
         let name = lock_dir.dir.names(&[KEEPER_PREFIX]).unwrap().remove(0);
         assert_eq!(OtherKeeperFile::read(&lock_dir.dir, &name).unwrap().content.unwrap().delay(), Millis(27_000));
     }

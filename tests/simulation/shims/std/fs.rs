@@ -154,6 +154,11 @@ impl Metadata {
         is_symlink -> bool = stat.is(S_IFLNK);
     }
 
+    /// The simulated file systems keep no times of birth.
+    pub fn created(&self) -> io::Result<SystemTime> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     pub fn modified(&self) -> io::Result<SystemTime> {
         Ok(SystemTime(Duration::from_nanos((self.mtime() * 1_000_000_000 + self.mtime_nsec()).cast_unsigned())))
     }

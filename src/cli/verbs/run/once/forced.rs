@@ -9,8 +9,8 @@ use distrilock_client::{Client, shell};
 use distrilock_protocol::v1::OnceStep;
 use tokio::time::timeout;
 
-use super::schedule::{RECORD_TIME_MAX, SHOW_TIME_MAX, Schedule};
-use super::steps::Steps;
+use super::schedule::{SHOW_TIME_MAX, Schedule};
+use super::steps::{Steps, while_answering};
 use crate::base::timeout_scale::stretched;
 use crate::cli::status;
 use crate::cli::text::output::{escaped, message};
@@ -67,6 +67,6 @@ fn late_after(schedule: &Schedule) -> String {
 pub(super) async fn has_skipped_inner_run(client: &Client, steps: &Steps) -> bool {
     // The session is restricted by now, so it may not send `look`.
     let check = steps.take(client, OnceStep::Check { waited_ms: 0 });
-    let Ok(Ok(replies)) = timeout(stretched(RECORD_TIME_MAX), check).await else { return false };
+    let Some(Ok(replies)) = while_answering(client, check).await else { return false };
     replies.iter().any(|reply| reply.inner_skipped)
 }

@@ -27,7 +27,7 @@ use super::forced::has_skipped_inner_run;
 use super::program::may_start;
 use super::schedule::{RECORD_TIME_MAX, SHOW_TIME_MAX, since};
 use super::skip::pass_on_notices;
-use super::steps::Steps;
+use super::steps::{Steps, while_answering};
 use crate::base::clock::millis;
 use crate::base::timeout_scale::stretched;
 use crate::cli::error::CommandError;
@@ -86,9 +86,9 @@ impl DueRun {
         }
         // Under `--once-per-success` the start does not count. Recording it still makes the daemon
         // keep room for the success. Only a refusal for storage stops the run. After any other
-        // error or a timeout, CMD runs, and `record_end` fails if it cannot record the success.
-        match timeout(stretched(RECORD_TIME_MAX), self.write(client, OnceStep::Begin)).await {
-            Ok(Err(error @ RequestError::Refused { word: ErrorWord::Storage, .. })) => {
+        // error or silence, CMD runs, and `record_end` fails if it cannot record the success.
+        match while_answering(client, self.write(client, OnceStep::Begin)).await {
+            Some(Err(error @ RequestError::Refused { word: ErrorWord::Storage, .. })) => {
                 Err(CommandError::record(client)(error))
             }
             _ => Ok(()),
@@ -201,10 +201,8 @@ pub(super) async fn bounded<T>(
     so: &'static str,
     request: impl Future<Output = Result<T, RequestError>>,
 ) -> Result<T, CommandError> {
-    match timeout(stretched(RECORD_TIME_MAX), request).await {
-        Ok(done) => done.map_err(CommandError::record(client)),
-        Err(_) => {
-            Err(CommandError::NoAnswer { server: client.server().clone(), after: stretched(RECORD_TIME_MAX), so })
-        }
+    match while_answering(client, request).await {
+        Some(done) => done.map_err(CommandError::record(client)),
+        None => Err(CommandError::NoAnswer { server: client.server().clone(), after: stretched(RECORD_TIME_MAX), so }),
     }
 }

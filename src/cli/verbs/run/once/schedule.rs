@@ -15,7 +15,7 @@ use crate::due::calendar::{CalendarError, bounds};
 use distrilock_client::{BootTime, LockName};
 use distrilock_protocol::v1::OnceRun;
 
-/// How long a daemon may take to read a record or to write one.
+/// How long a daemon may take to show a record, or may be silent during a step under the lock.
 pub(super) const RECORD_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// How long it may take to record what is only shown to people.

@@ -1,11 +1,19 @@
 //! [`Steps`] sends the requests of the op `once` for a run, to a daemon of any release.
 
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
 use super::older_daemon::OlderDaemon;
-use super::schedule::Schedule;
+use super::schedule::{RECORD_TIME_MAX, Schedule};
 use crate::base::clock::millis;
+use crate::base::timeout_scale::stretched;
 use crate::due::Serves;
 use distrilock_client::{Client, ErrorWord, RequestError};
 use distrilock_protocol::v1::{OnceReply, OnceRequest, OnceStep};
+
+/// How often a daemon is pinged while it works on a record.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub(super) struct Steps {
@@ -42,5 +50,30 @@ impl Steps {
         }
         self.older_daemon.complete(schedule, step, &mut replies);
         Ok(replies)
+    }
+}
+
+/// Awaits a request about a record for as long as the daemon answers pings. A slow disk makes the
+/// write in the end, so a run that gave up would count without having run. The daemon itself
+/// refuses the request if its disk or file server hangs.
+pub(super) async fn while_answering<T>(client: &Client, request: impl Future<Output = T>) -> Option<T> {
+    let limit = stretched(RECORD_TIME_MAX);
+    // An older daemon might never refuse.
+    if !client.knows_once() {
+        return timeout(limit, request).await.ok();
+    }
+    let silence = async {
+        loop {
+            sleep(PING_INTERVAL).await;
+            // If the session has ended, the request fails too, and says why.
+            if timeout(limit, client.ping()).await.is_err() {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        done = request => Some(done),
+        () = silence => None,
     }
 }
