@@ -2,11 +2,14 @@
 //! run.
 
 use std::fs;
-use std::process::Command;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
 use distrilock_testing::{Daemon, Manager, V1, command, ended, eventually};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -124,6 +127,28 @@ fn a_job_waits_for_its_record() {
     disk.resume();
     let run = run.join().unwrap();
     assert_eq!((run.code(), run.out.as_str(), run.err.as_str()), (0, "ran\n", ""));
+}
+
+/// A run is told to end while the disk writes its start. Its command never runs, so the job stays
+/// due.
+#[test]
+fn a_signal_during_the_record_leaves_the_job_due() {
+    let disk = Disk::new();
+    let daemon = disk.daemon();
+    assert_eq!(ended(job(&daemon, "first")).out, "ran\n");
+
+    let before = disk.syncs_of("");
+    disk.stall();
+    let interrupted = job(&daemon, "second").stdout(Stdio::piped()).spawn().unwrap();
+    eventually("the record is being synced", || disk.syncs_of("") > before);
+    kill(Pid::from_raw(interrupted.id().try_into().unwrap()), Signal::SIGTERM).unwrap();
+    // The launcher has passed the signal on once it is no longer pending (proc_pid_status(5)).
+    let status = format!("/proc/{}/status", interrupted.id());
+    eventually("the signal is read", || fs::read_to_string(&status).unwrap().contains("ShdPnd:\t0000000000000000"));
+    disk.resume();
+    let interrupted = interrupted.wait_with_output().unwrap();
+    assert_eq!((interrupted.status.signal(), interrupted.stdout), (Some(Signal::SIGTERM as i32), Vec::new()));
+    assert_eq!(ended(job(&daemon, "second")).out, "ran\n");
 }
 
 /// The directories above a folder of records are synced once, and again if it is made anew.

@@ -2,12 +2,14 @@
 //!
 //! The session reads nothing meanwhile, so that its requests keep their order. If the disk takes
 //! long, it reads on: it answers pings, because its client would give up otherwise, and keeps the
-//! other messages in order behind the acquire.
+//! other messages in order behind the acquire. The wait has no limit of its own: a refusal would
+//! cost a job its run, and the client can give up.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::Session;
+use super::agreement::Agreement;
 use crate::base::time_slice::TimeSlice;
 use crate::daemon::locks::mailbox::Ticket;
 use distrilock_protocol::v1::{Op, Request};
@@ -70,6 +72,12 @@ impl Session {
     #[cold]
     pub(super) fn postpone(&mut self, incoming: Incoming) {
         if let Some(postponed) = &mut self.postponed {
+            // The client has given up, as if its goodbye had come together with the acquire.
+            if matches!(postponed.messages.back(), Some(Incoming::V1(Ok(Request { op: Op::IfAgreed(_), .. }))))
+                && matches!(incoming, Incoming::V1(Ok(Request { op: Op::Bye, .. })))
+            {
+                self.agreement = Agreement::Refused;
+            }
             postponed.messages.push_back(incoming);
             return;
         }

@@ -6,7 +6,7 @@
 //! [`Guard::run`] takes these steps:
 //!
 //! 1. [`Guard::acquire`] gets the lock, while [`Guard::handle_signals_during`] watches for Ctrl-C
-//!    and Ctrl-Z.
+//!    and Ctrl-Z. [`Guard::record_start`] then records a scheduled job's run.
 //! 2. [`Guard::prepare_job`] starts the exec shim, the process that will become CMD. The shim waits
 //!    at its *gate*, a pipe that we close.
 //! 3. [`Guard::confirm_start`] checks that the user still wants CMD, and that the lock is held.
@@ -56,6 +56,7 @@ use super::inner_runs::{self, WaitsFor};
 use super::job::Job;
 use super::launcher_link::{ArrivedSignal, LAUNCHER_DIED, LauncherLink};
 use super::no_fork::{empty_stdin, report_not_acquired};
+use super::once::record::DueRun;
 use super::plan::{Mode, RunPlan};
 use super::report::GuardAfterwards;
 use super::signal_forwarding::EchoTime;
@@ -141,6 +142,20 @@ enum NotStarted {
     Error(Box<CommandError>),
 }
 
+/// What [`Guard::acquire`] has got.
+enum Obtained {
+    /// An outer run holds the lock (`--reenter`). That run's guard ends CMD, and this process,
+    /// after a loss.
+    Outer(LockEnvironment),
+    Own(Box<OwnLock>),
+}
+
+struct OwnLock {
+    lock: AcquiredLock,
+    job_inherits_connection: bool,
+    due_run: Option<DueRun>,
+}
+
 /// The guard up to the start of CMD. The [`Supervisor`] takes over from there.
 struct Guard<'a> {
     plan: RunPlan<'a>,
@@ -163,7 +178,7 @@ struct Guard<'a> {
 impl Guard<'_> {
     async fn run(&mut self) -> io::Result<()> {
         let options = self.plan.options;
-        let (lock, environment) = match self.handle_signals_during(Box::pin(self.acquire())).await {
+        let (lock, environment) = match self.acquire_and_record().await {
             Ok(acquired) => acquired,
             Err(NotStarted::LauncherDied) => return Ok(()),
             Err(NotStarted::Signal(signal)) => return self.link.report(Ending::Signal(signal), GuardAfterwards::Ends),
@@ -251,9 +266,20 @@ impl Guard<'_> {
         Job::prepare(self.link.user_job(), &self.plan, self.given_signals, environment).await
     }
 
-    /// Connects and acquires. Returns no lock if an outer run holds it (`--reenter`): that run's
-    /// guard ends CMD, and this process, after a loss.
-    async fn acquire(&self) -> Result<(Option<GuardedLock>, LockEnvironment), CommandError> {
+    /// Returns no lock if an outer run holds it.
+    async fn acquire_and_record(&self) -> Result<(Option<GuardedLock>, LockEnvironment), NotStarted> {
+        match self.handle_signals_during(Box::pin(self.acquire())).await? {
+            Obtained::Outer(environment) => Ok((None, environment)),
+            Obtained::Own(own) => {
+                let lock = Box::pin(self.record_start(*own)).await.map_err(|error| NotStarted::Error(error.into()))?;
+                let environment = lock.environment();
+                Ok((Some(lock), environment))
+            }
+        }
+    }
+
+    /// Connects and acquires.
+    async fn acquire(&self) -> Result<Obtained, CommandError> {
         let options = self.plan.options;
         self.plan.jitter().await;
         let until = if options.close { HoldsUntil::CommandHasEnded } else { HoldsUntil::AllHaveEnded };
@@ -262,7 +288,7 @@ impl Guard<'_> {
         let locks = LockPlan { audience, suspension: Some(&self.suspension), ..self.plan.locks(builder) };
         if options.reenter && nesting::may_reenter(&options.acquire) {
             if let Some(environment) = reenter::outer_lock(&locks).await? {
-                return Ok((None, environment));
+                return Ok(Obtained::Outer(environment));
             }
             if options.ci {
                 output::message(
@@ -271,7 +297,7 @@ impl Guard<'_> {
                 );
             }
         }
-        let (lock, mut due_run) = match options.once() {
+        let (lock, due_run) = match options.once() {
             Some(once) => {
                 let (lock, due_run) = once::obtain(locks, &self.plan, once).await?;
                 (lock, Some(due_run))
@@ -286,19 +312,27 @@ impl Guard<'_> {
                 return Err(error);
             }
         };
-        // Record the start after all other requests. If one of those found the connection ended, an
-        // earlier record could not be taken back, and the job would count as run.
-        if let Some(due_run) = &mut due_run {
+        if due_run.is_some() {
             self.rule_out_cancel().await;
-            if let Err(error) = due_run.record_start(&lock.client, &self.plan.words[0]).await {
-                lock.release_stopped(async |_| {}).await;
-                return Err(error);
-            }
+        }
+        Ok(Obtained::Own(Box::new(OwnLock { lock, job_inherits_connection, due_run })))
+    }
+
+    /// Records a scheduled job's start, after all other requests. If one of those found the
+    /// connection ended, an earlier record could not be taken back, and the job would count as run.
+    ///
+    /// No signal interrupts this, because the daemon would still make the write. A signal waits for
+    /// [`Self::confirm_start`], after which the record is taken back.
+    async fn record_start(&self, own: OwnLock) -> Result<GuardedLock, CommandError> {
+        let OwnLock { lock, job_inherits_connection, mut due_run } = own;
+        if let Some(due_run) = &mut due_run
+            && let Err(error) = due_run.record_start(&lock.client, &self.plan.words[0]).await
+        {
+            lock.release_stopped(async |_| {}).await;
+            return Err(error);
         }
         connection_copy::send(self.copy_sender, &lock.client);
-        let lock = GuardedLock::new(lock, job_inherits_connection, due_run);
-        let environment = lock.environment();
-        Ok((Some(lock), environment))
+        Ok(GuardedLock::new(lock, job_inherits_connection, due_run))
     }
 
     /// Under `--ci`, waits until an earlier cancel would have shown, so that a cancelled job is not

@@ -51,7 +51,7 @@ struct FolderId {
 
 impl FolderId {
     /// Returns `None` if the file system keeps no times of birth, or the call fails.
-    fn of(path: &Path) -> Option<Self> {
+    fn from_path(path: &Path) -> Option<Self> {
         let metadata = fs::metadata(path).ok()?;
         Some(Self { inode: metadata.ino(), born: metadata.created().ok()? })
     }
@@ -102,7 +102,7 @@ impl DaemonDir {
         let Some(name) = subfolder else { return self.sync_top_folders() };
         let path = self.path.join(name);
         // This comes before the syncs, so that a folder which is made meanwhile is not remembered.
-        let ids = FolderId::of(&path).zip(FolderId::of(&self.path)).map(<[FolderId; 2]>::from);
+        let ids = FolderId::from_path(&path).zip(FolderId::from_path(&self.path)).map(<[FolderId; 2]>::from);
         sync_if_possible(&path)?;
         let Some(ids) = ids else { return self.sync_top_folders() };
         let is_known = locked(&self.synced_folders).get(name) == Some(&ids);
