@@ -1,5 +1,7 @@
 //! What happens to a daemon.
 
+use std::fs;
+
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 
@@ -8,6 +10,19 @@ use crate::clock::{MS, Micros, SECOND, now, seconds, sleep};
 use crate::daemon::Daemon;
 use crate::processes::{kill_tree, signal};
 use crate::witness::Outage;
+
+/// How long any lock may be closed after the kill of a daemon that had started on a full disk, from
+/// the start of its successor (docs/concepts/safety.md, "The lock delay").
+const UNKNOWN_DELAY: Micros = 45 * SECOND;
+
+/// Whether a daemon has a keeper file into which it could not write its record.
+fn lacks_keeper_record(pid: u32) -> bool {
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    descriptors.map(|entry| entry.path()).any(|path| {
+        let is_keeper_file = fs::read_link(&path).is_ok_and(|file| file.to_string_lossy().contains("/keeper-"));
+        is_keeper_file && fs::read(path).is_ok_and(|bytes| bytes == [0])
+    })
+}
 
 impl Scene {
     pub(super) fn daemon(&self) -> &'static Daemon {
@@ -26,6 +41,7 @@ impl Scene {
             return Ok(());
         }
         let (pid, from) = (claim.pid()?, now());
+        let leaves_no_record = self.fault == Fault::KillWithKeeper && self.lab.is_local() && lacks_keeper_record(pid);
         match self.fault {
             Fault::Term => signal(pid, Signal::SIGTERM),
             Fault::Int => signal(pid, Signal::SIGINT),
@@ -66,6 +82,10 @@ impl Scene {
         self.outage(from, now(), false);
         if self.fault == Fault::KillWithKeeper {
             witness.crash(Outage { from, until: now(), daemon: Some(daemon.number), is_general: false });
+        }
+        if leaves_no_record {
+            witness.note(&format!("daemon {} had started on a full disk", daemon.number));
+            witness.outage(Outage { from, until: now() + UNKNOWN_DELAY, daemon: None, is_general: true });
         }
         if !is_early {
             self.add_rival(Some(daemon.number))?;

@@ -47,6 +47,19 @@ impl Scene {
         Ok(())
     }
 
+    /// At the highest rate, many holders give up, while some of their packets still arrive.
+    pub(super) fn lose_packets(&mut self) -> Result<()> {
+        const PERCENTAGES: [u8; 3] = [20, 30, 60];
+        let percent = PERCENTAGES[self.random.usize(..PERCENTAGES.len())];
+        let time = self.random.u64(SECOND..2 * self.delay());
+        if self.begin() {
+            self.proxy(Act::LosePackets(percent))?;
+            self.holder.job.wait(time, |_| false);
+            self.proxy(Act::LosePackets(0))?;
+        }
+        Ok(())
+    }
+
     pub(super) fn replace_stalled(&mut self) -> Result<()> {
         let daemon = self.random.bool().then_some(self.plan.daemon);
         let mut plan = self.rival_plan(daemon);

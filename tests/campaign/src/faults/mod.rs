@@ -50,6 +50,8 @@ pub(crate) enum Fault {
     ResetClientSide,
     /// A proxy forwards nothing for a while
     Stall,
+    /// A proxy loses 20, 30 or 60 % of the packets from both sides for a while
+    LostPackets,
     /// A holder is kicked
     Kick,
     /// A holder is kicked while its proxy stalls
@@ -91,7 +93,12 @@ impl Fault {
 
     fn needs_proxy(self) -> bool {
         let resets = matches!(self, Self::ProxyEnds | Self::ResetBoth | Self::ResetDaemonSide | Self::ResetClientSide);
-        resets || matches!(self, Self::Stall | Self::StallKick | Self::StallShortKick | Self::StallReplace)
+        resets || self.passes() || matches!(self, Self::StallKick | Self::StallShortKick | Self::StallReplace)
+    }
+
+    /// Whether it leaves its proxy working.
+    fn passes(self) -> bool {
+        matches!(self, Self::Stall | Self::LostPackets)
     }
 
     /// Whether it can happen to a holder of this form.
@@ -159,7 +166,7 @@ pub(crate) fn play(lab: &'static Lab, fault: Fault, lane: u64, mut random: Rng) 
         scene.strike()?;
     }
     scene.holder.call_off()?;
-    if scene.plan.order.leads && fault.needs_proxy() && fault != Fault::Stall {
+    if scene.plan.order.leads && fault.needs_proxy() && !fault.passes() {
         scene.replace_proxy()?;
     }
     // The neighbour stays until the rival has had the holder's slot.
@@ -220,6 +227,7 @@ impl Scene {
             ResetDaemonSide => self.break_connection(Act::ResetDaemonSide),
             ResetClientSide => self.break_connection(Act::ResetClientSide),
             Stall => self.stall(),
+            LostPackets => self.lose_packets(),
             Kick | StallKick | StallShortKick => self.kick_holder(),
             StallReplace => self.replace_stalled(),
             Freeze => self.freeze(),
