@@ -30,6 +30,10 @@ case $* in
         printf 'Id=%s\nActiveState=%s\n' "$4" "$state"
         test ! -e unkillable || echo ControlGroup=/system.slice/web.service
         ;;
+    "show --property Wants,"*) test ! -e wants || cat wants ;;
+    "show --property Job -- queued.service") echo Job=7 ;;
+    "show --property Job -- "*) echo Job= ;;
+    start*) ;;
     "show --property LoadState,"*) cat service ;;
     "show --property ActiveState,"*)
         test -e started && pid=$(cat pid) || pid=0
@@ -115,6 +119,26 @@ fn a_proper_end() {
     assert!(!first.read("said").contains("stop "), "a job may start it again: {}", first.read("said"));
     let said = second.tells("READY=1");
     assert!(!said.contains("did not release"), "{said}");
+}
+
+/// A waiting host has lost the start of a bound service. Only that one is queued again, since a
+/// start repeats one-shot units.
+#[test]
+fn only_a_cancelled_start_is_queued_again() {
+    let daemon = Daemon::start();
+    let mut holder = V1::connect(&daemon.tcp());
+    holder.acquire("web-leader");
+    let unit = Unit::start(&daemon.tcp(), &[]);
+    unit.tells("STATUS=waiting for web-leader");
+    let wants = "Wants=once.service web.service queued.service early.service\n\
+                 BoundBy=web.service queued.service early.service timed.service\n\
+                 Before=once.service web.service queued.service timed.service\n";
+    fs::write(unit.folder.path().join("wants"), wants).expect("it is ours");
+    holder.release("web-leader");
+    unit.tells("READY=1");
+    let said = unit.read("said");
+    let starts: Vec<&str> = said.lines().filter(|line| line.starts_with("start")).collect();
+    assert_eq!(starts, ["start --no-block --job-mode=fail -- web.service"]);
 }
 
 /// The first one's process is killed: the second one has the lock, but gives the service time to

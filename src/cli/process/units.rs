@@ -1,4 +1,4 @@
-//! Units of the service manager, as systemctl(1) shows, stops and kills them.
+//! Units of the service manager, as systemctl(1) shows, starts, stops and kills them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -43,6 +43,28 @@ fn unquoted(word: &str) -> String {
         Some(name) => name.replace(r"\\", r"\"),
         None => word.to_owned(),
     }
+}
+
+/// Queues the start of the services that `unit` wants, and that wait for it and are bound to it, if
+/// their start is not queued. Call this while `unit` is activating, when none of them can run.
+///
+/// A start also repeats the one-shot units that `unit` wants, so nothing is started without need.
+///
+/// # Errors
+/// If the manager cannot be asked, or refuses a start.
+pub(crate) fn restore_cancelled_starts(unit: &str) -> io::Result<()> {
+    let lists = properties(unit, &["Wants", "BoundBy", "Before"])?;
+    let listed = |name: &str| -> Vec<String> {
+        lists.get(name).into_iter().flat_map(|names| names.split_whitespace()).map(unquoted).collect()
+    };
+    let (bound, later) = (listed("BoundBy"), listed("Before"));
+    for service in listed("Wants").iter().filter(|wanted| bound.contains(wanted) && later.contains(wanted)) {
+        let is_queued = properties(service, &["Job"])?.get("Job").is_some_and(|job| !job.is_empty());
+        if !is_queued {
+            output(Command::new("systemctl").args(["start", "--no-block", "--job-mode=fail", "--", service]))?;
+        }
+    }
+    Ok(())
 }
 
 /// Stops units, and waits until they have stopped. Units that are already stopped are left alone: a

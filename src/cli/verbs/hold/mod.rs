@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::base::clock::millis;
@@ -38,6 +39,7 @@ use crate::cli::lock::stop_time::{self, StopClock};
 use crate::cli::lock::waiting::Audience;
 use crate::cli::options::usage_error::UsageError;
 use crate::cli::options::{HoldOptions, ServerOptions};
+use crate::cli::process::units;
 use crate::cli::status;
 use crate::cli::text::output::{duration, escaped, message};
 use crate::systemd::notify::{Notifier, watchdog_interval};
@@ -98,7 +100,7 @@ impl UnitHolder<'_> {
             _ = stop.recv() => return Ok(status::DONE),
             lost = lock.lost() => return Err(lost),
             // If this is cut short, the mark that it has written stays, and the next holder waits.
-            succeeded = succession::begin(&lock, self.options, |text| self.status(text)) => succeeded?,
+            prepared = self.prepare_services(&lock) => prepared?,
         }
         write_environment(&lock).map_err(CommandError::system("write to $RUNTIME_DIRECTORY"))?;
         stored_connection::store(&self.notifier, &lock.client);
@@ -128,6 +130,18 @@ impl UnitHolder<'_> {
             Some(lost) => Err(CommandError::Lost { server, lost }),
             None => Ok(status::DONE),
         }
+    }
+
+    /// Waits until the last holder's services have ended, and sees to it that ours will start.
+    async fn prepare_services(&self, lock: &AcquiredLock) -> Result<(), CommandError> {
+        succession::begin(lock, self.options, |text| self.status(text)).await?;
+        // `systemctl stop` of a bound service cancels its queued start on a host that waits, which
+        // would then hold the lock in vain.
+        let unit = self.options.unit.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || units::restore_cancelled_starts(&unit)).await {
+            message(&escaped(&format!("cannot make sure that the bound services start: {error}")));
+        }
+        Ok(())
     }
 
     /// Sets the line that `systemctl status` shows.
