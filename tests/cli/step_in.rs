@@ -499,6 +499,19 @@ fn a_kick_that_misses_a_young_holder_fails() {
     assert_eq!(ended_with(here), 74);
 }
 
+/// The daemon dies while `kick` looks for further holders of a shared lock. The kick has succeeded.
+#[test]
+fn a_kick_has_succeeded_although_its_daemon_dies_afterwards() {
+    let mut place = Administered::over(None);
+    let mut deaf = V1::connect(&place.socket);
+    assert_eq!(deaf.request(json!({"op": "acquire", "lock": "x", "mode": "shared"}))["ok"], true);
+    let mut kicking = Running::start(command(&place.socket, &["kick", "x", "--reason", "hangs", "--after", "10m"]));
+    eventually("the holder is told", || kicking.out().contains("told session"));
+    place.daemon.kill();
+    let kick = kicking.end();
+    assert_eq!(kick.code(), 0, "{}", kick.err);
+}
+
 /// The job that gets a slot because of the kick is neither kicked nor reported as missed.
 #[test]
 fn a_kick_spares_the_next_holder_at_another_daemon() {

@@ -363,7 +363,7 @@ async fn kick_holders(
     if sweep.has_found_nobody() {
         return Err(nobody_to_kick(client, name, peeked, options).await.into());
     }
-    let not_kicked = sweep.missed().await?;
+    let not_kicked = sweep.missed().await;
     if not_kicked.is_empty() {
         return Ok(status::DONE);
     }

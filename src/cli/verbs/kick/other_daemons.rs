@@ -12,7 +12,7 @@ use crate::cli::error::CommandError;
 use crate::cli::lock::connect::connect_beside;
 use crate::cli::lock::holders::{ASK_INTERVAL, SHOWN_WITHIN};
 use crate::cli::options::{KickOptions, ServerOptions};
-use crate::cli::text::output::print;
+use crate::cli::text::output::{escaped, message, print};
 use crate::explain::LockView;
 use distrilock_client::{Client, KickOutcome, ModeWord, RequestError, Server, SessionInfo};
 use distrilock_protocol::name::LockName;
@@ -135,21 +135,28 @@ impl<'a> Sweep<'a> {
 
     /// Returns the holders that have not been told. If none is known, this waits until the lock
     /// shows that there is none, or until their daemons must have shown them.
-    pub(super) async fn missed(self) -> Result<Vec<SessionInfo>, CommandError> {
+    pub(super) async fn missed(self) -> Vec<SessionInfo> {
         if !self.untold.is_empty() || self.is_complete() {
-            return Ok(self.untold);
+            return self.untold;
         }
         loop {
             let age = self.began.elapsed();
-            let lock = peek_everywhere(self.client, self.name).await.map_err(CommandError::request(self.client))?;
+            let lock = match peek_everywhere(self.client, self.name).await {
+                Ok(lock) => lock,
+                // The kick itself has succeeded.
+                Err(error) => {
+                    message(&escaped(&format!("warning: cannot tell whether other daemons have holders too: {error}")));
+                    return Vec::new();
+                }
+            };
             let is_exclusive_here = own_holders(self.client, &lock).iter().any(|it| it.mode == ModeWord::Exclusive);
             if !lock.is_locked() || is_exclusive_here {
-                return Ok(Vec::new());
+                return Vec::new();
             }
             let mut missed: Vec<SessionInfo> = lock.holders.into_iter().map(|holder| holder.info).collect();
             missed.retain(|it| it.node.is_some() && self.was_there_first(it) && !is_among(it, &self.accounted_for));
             if !missed.is_empty() || age >= stretched(SHOWN_WITHIN) {
-                return Ok(missed);
+                return missed;
             }
             sleep(ASK_INTERVAL).await;
         }

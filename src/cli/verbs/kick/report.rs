@@ -6,8 +6,10 @@ use crate::cli::text::output::{self, escaped};
 use crate::explain::LockView;
 use distrilock_client::{KickOutcome, SessionInfo};
 
-/// The daemon knows that a command has started the job, but not with which options.
-const ENDED_BY_COMMAND: &str = "is ended by distrilock, unless it was started with -F or --on-lost";
+/// The daemon knows that a command has started the job, but not with which options, or what the job
+/// has started.
+const ENDED_BY_COMMAND: &str =
+    "is ended by distrilock, unless it was started with -F or --on-lost, or works under sudo or behind ssh";
 
 /// The daemon cannot tell a library from `lock --fd` or `hold`, which do end their work.
 const ONLY_TOLD: &str = "holds the lock itself, and kick cannot end a program that uses a library";
