@@ -208,6 +208,15 @@ fn both_logs_name_the_agent_that_keeps_the_lock() {
     assert_eq!(next.end().code(), 0);
 }
 
+/// A script logs through a process substitution, which ends a moment after it. That needs no remark.
+#[test]
+fn a_process_that_ends_right_after_the_command_is_not_named() {
+    let daemon = Daemon::start();
+    let script = "exec > >(cat; sleep 0.2); echo deployed";
+    let end = ended(step(&daemon, &format!("$D run --ci x -- bash -c '{script}'")));
+    assert_eq!((end.code(), end.out.as_str(), end.err.as_str()), (0, "deployed\n", ""));
+}
+
 /// A cancel ends the script at once, and its step goes on to clean up. That needs the lock.
 #[test]
 fn a_cancelled_job_is_not_advised_to_release_early() {

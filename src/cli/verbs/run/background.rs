@@ -12,11 +12,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::guarded_lock::GuardedLock;
 use crate::base::spawn;
+use crate::base::timeout_scale::stretched;
 use crate::cli::options::RunOptions;
+use crate::cli::process::children;
 use crate::cli::process::process_list::{HOLDER_NAME, ProcessHandle};
 use crate::cli::process::snapshot::descendants;
 use crate::cli::text::{output, sessions};
@@ -29,10 +31,23 @@ const PAUSE_MIN: Duration = Duration::from_millis(200);
 /// The longest pause between two reports, each of which reads all of /proc.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
+/// How long a process such as the `tee` of `exec > >(tee log)` may outlive CMD without a remark.
+/// Its user needs no `-o`, which would release the lock before that process has finished.
+const LAST_WORDS_TIME: Duration = Duration::from_secs(1);
+const LAST_WORDS_INTERVAL: Duration = Duration::from_millis(10);
+
 pub(super) struct BackgroundReports(JoinHandle<()>);
 
-/// Prints which processes keep the lock, unless they have all ended by now.
-pub(super) fn announce(lock: &GuardedLock, options: &RunOptions) {
+/// Prints which processes keep the lock, unless they all end within [`LAST_WORDS_TIME`].
+pub(super) async fn announce(lock: &GuardedLock, options: &RunOptions) {
+    let deadline = Instant::now() + stretched(LAST_WORDS_TIME);
+    // After a loss, the supervisor has to stop them without delay.
+    while Instant::now() < deadline && !lock.held().is_lost() {
+        if children::none_left_after_reaping() == Ok(true) {
+            return;
+        }
+        sleep(LAST_WORDS_INTERVAL).await;
+    }
     let left = descendants();
     // The holder of a script's own `lock` ends a moment after the script's work.
     if left.iter().all(|process| process.is_called(HOLDER_NAME)) {
