@@ -133,13 +133,19 @@ pub fn command(server: &str, arguments: &[&str]) -> Command {
     command.env("XDG_CONFIG_HOME", "/nonexistent");
     // Nor does a daemon that they have started: here is none.
     command.env("XDG_RUNTIME_DIR", env!("SCRATCH"));
-    // What is printed in a CI job, which these tests may be.
-    command.env_remove("CI");
+    hide_our_ci_job(&mut command);
     stretch_time_limits(&mut command);
     if !server.is_empty() {
         command.env("DISTRILOCK_SERVER", server);
     }
     command
+}
+
+/// The command prints more in a CI job, which these tests may be. A test can set the variable.
+fn hide_our_ci_job(command: &mut Command) {
+    if command.get_envs().all(|(name, _)| name != "CI") {
+        command.env_remove("CI");
+    }
 }
 
 /// Does not stretch the command's time limits, for a test that waits for one of them.
@@ -179,6 +185,7 @@ impl Running {
     #[track_caller]
     pub fn start(mut command: Command) -> Self {
         default_for_children();
+        hide_our_ci_job(&mut command);
         stretch_time_limits(&mut command);
         let (folder, tree) = (TempDir::new().expect("a folder"), Tree::new());
         let file = |name: &str| File::create(folder.path().join(name)).expect("a file");
@@ -190,6 +197,7 @@ impl Running {
     #[track_caller]
     pub fn on_terminal(mut command: Command, [input, output, errors]: [OwnedFd; 3]) -> Self {
         default_for_children();
+        hide_our_ci_job(&mut command);
         stretch_time_limits(&mut command);
         let (folder, tree) = (TempDir::new().expect("a folder"), Tree::new());
         command.env(MARK, &tree.mark).stdin(input).stdout(output).stderr(errors);
