@@ -29,16 +29,18 @@ class Mutation:
     replacement: str
 
 
+def from_entry(root: Path, entry: dict[str, str]) -> Mutation:
+    """The mutation that an entry of by-hand.toml or of steps/ describes."""
+    text = (root / entry["file"]).read_text()
+    if text.count(entry["old"]) != 1:
+        raise SystemExit(f"{entry['name']}: {entry['file']} no longer has this once: {entry['old']}")
+    start = text.index(entry["old"])
+    name = f"{entry['file']}: {entry['name']}"
+    return Mutation(name, entry["file"], start, start + len(entry["old"]), entry["new"])
+
+
 def by_hand(root: Path) -> list[Mutation]:
-    mutations = []
-    for entry in tomllib.loads((HERE / "by-hand.toml").read_text())["mutation"]:
-        text = (root / entry["file"]).read_text()
-        if text.count(entry["old"]) != 1:
-            raise SystemExit(f"by-hand.toml: {entry['file']} no longer has this once: {entry['old']}")
-        start = text.index(entry["old"])
-        name = f"{entry['file']}: {entry['name']}"
-        mutations.append(Mutation(name, entry["file"], start, start + len(entry["old"]), entry["new"]))
-    return mutations
+    return [from_entry(root, entry) for entry in tomllib.loads((HERE / "by-hand.toml").read_text())["mutation"]]
 
 
 def harmless() -> dict[str, str]:

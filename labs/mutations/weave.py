@@ -102,23 +102,29 @@ def copy_tree(root: Path, tree: Path, changed: dict[str, str]) -> None:
         write_if_changed(tree / name, text.encode())
 
 
+def weave_tree(root: Path, tree: Path, mutations: dict[int, Mutation]) -> dict[int, range]:
+    """Writes the copy of the tree, and returns the lines of each mutation that is inside a function."""
+    changed = {}
+    lines: dict[int, range] = {}
+    for file in {mutation.file for mutation in mutations.values()}:
+        own = {number: mutation for number, mutation in mutations.items() if mutation.file == file}
+        changed[file], own_lines = woven((root / file).read_text(), own)
+        lines |= own_lines
+    copy_tree(root, tree, changed)
+    return lines
+
+
 def build(root: Path, tree: Path, candidates: dict[int, Mutation]) -> tuple[dict[int, Mutation], list[Program]]:
     """Returns the mutations that compile, and the test programs."""
     mutations = dict(candidates)
     while True:
-        changed = {}
-        lines: dict[int, range] = {}
-        for file in {mutation.file for mutation in mutations.values()}:
-            own = {number: mutation for number, mutation in mutations.items() if mutation.file == file}
-            changed[file], own_lines = woven((root / file).read_text(), own)
-            lines |= own_lines
+        lines = weave_tree(root, tree, mutations)
         mutations = {number: mutation for number, mutation in mutations.items() if number in lines}
-        copy_tree(root, tree, changed)
 
         # A check finds the errors sooner, and the programs have each source that is changed.
-        errors = cargo(tree, "check", "--lib", "--package=distrilock")[0]
+        errors = cargo(tree, "check", "--keep-going", "--lib", "--package=distrilock")[0]
         if not errors:
-            errors, programs = cargo(tree, "build", "--workspace", "--bins", "--examples", "--tests")
+            errors, programs = cargo(tree, "build", "--keep-going", "--workspace", "--bins", "--examples", "--tests")
             if not errors:
                 return mutations, programs
         broken = set()
@@ -141,7 +147,7 @@ def nearest(file: str, line: int, mutations: dict[int, Mutation], lines: dict[in
 
 def cargo(tree: Path, *arguments: str) -> tuple[list[tuple[str, int, str]], list[Program]]:
     """Returns the file, line and text of each error, and the test programs."""
-    command = ["cargo", *arguments, "--offline", "--quiet", "--keep-going", "--message-format=json"]
+    command = ["cargo", *arguments, "--offline", "--quiet", "--message-format=json"]
     done = subprocess.run(command, cwd=tree, check=False, capture_output=True, text=True)
     errors = []
     programs = []

@@ -22,15 +22,19 @@ fn no_check_is_constant() {
 /// The code has changed, and a mutation that was made by hand no longer applies to it.
 #[test]
 fn the_mutations_by_hand_apply() {
-    let list: toml::Table = text("labs/mutations/by-hand.toml").parse().unwrap();
+    let mut lists = files_under("labs/mutations/steps");
+    lists.push("labs/mutations/by-hand.toml".to_owned());
     let mut offences = Vec::new();
-    for mutation in list["mutation"].as_array().unwrap() {
-        let field = |name: &str| mutation[name].as_str().unwrap();
-        if text(field("file")).matches(field("old")).count() != 1 {
-            offences.push(format!("{}: {}", field("file"), field("name")));
+    for path in lists {
+        let list: toml::Table = text(&path).parse().unwrap();
+        for mutation in list["mutation"].as_array().unwrap() {
+            let field = |name: &str| mutation[name].as_str().unwrap();
+            if text(field("file")).matches(field("old")).count() != 1 {
+                offences.push(format!("{path}: {}: {}", field("file"), field("name")));
+            }
         }
     }
-    none(&offences, "update labs/mutations/by-hand.toml, whose `old` must stand once in its file");
+    none(&offences, "update the mutation, whose `old` must stand once in its file");
 }
 
 /// A difference to 0.5 or a later release is allowed, and no test shows that the old result was
