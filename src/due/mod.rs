@@ -346,4 +346,54 @@ mod tests {
             }
         }
     }
+
+    /// It is noon at UTC, and each stamp lies before midnight, where a zone further east begins its
+    /// day.
+    #[test]
+    fn only_the_start_of_a_day_serves_a_date_from_the_east() {
+        let serves = calendar_run(CalendarUnit::Day, &TimeZone::UTC, 12 * 3600);
+        let of_day = Stamp { period_ms: DAY_MS, is_of_calendar: true, ..stamp(20 * HOUR_MS) };
+        assert!(serves.is_served_by(of_day));
+        assert!(!serves.is_served_by(Stamp { is_of_calendar: false, ..of_day }));
+        assert!(!serves.is_served_by(Stamp { period_ms: HOUR_MS, ..of_day }));
+    }
+
+    /// The daemon's zone data disagrees with the host's, where the next day has begun.
+    #[test]
+    fn the_host_decides_the_date_and_its_length() {
+        let run = OnceRun {
+            per: Some(CalendarUnit::Day),
+            at_ms: Some(23 * HOUR_MS),
+            zone: Some("UTC".to_owned()),
+            offset_s: Some(2 * 3600),
+            start_ms: Some(22 * 3_600_000),
+            end_ms: Some(45 * 3_600_000),
+            ..OnceRun::default()
+        };
+        let serves = Serves::from_run(&run).unwrap();
+        assert_eq!((serves.key(), serves.period_ms()), (Some("1970-01-02"), 23 * HOUR_MS));
+    }
+
+    #[test]
+    fn a_run_waits_between_a_minute_and_an_hour() {
+        assert_eq!([0, DAY_MS].map(|length_ms| Serves::Time(length_ms).wait_ms()), [MINUTE_MS, HOUR_MS]);
+    }
+
+    /// The rows of the table at `reason_to_skip`, and an end before the wait.
+    #[test]
+    fn a_waiter_is_skipped_as_its_table_says() {
+        use SkipWord::{Ended, Running, Served};
+        let others = |have_served, is_running, ended| OtherRuns { have_served, is_running, ended };
+        for (others, expected) in [
+            (others(true, false, Some((HOUR_MS, 0))), [Some(Served), Some(Served)]),
+            (others(true, true, None), [Some(Served), None]),
+            (others(false, false, Some((0, 0))), [Some(Ended), Some(Ended)]),
+            (others(false, false, Some((0, 1))), [Some(Ended), None]),
+            (others(false, true, None), [Some(Running), None]),
+            (others(false, false, Some((MINUTE_MS - 500, 0))), [None, None]),
+        ] {
+            let reason = |joins| Waiter { joins, waited_ms: MINUTE_MS, saw_no_end: false }.reason_to_skip(others);
+            assert_eq!([false, true].map(reason), expected, "{others:?}");
+        }
+    }
 }

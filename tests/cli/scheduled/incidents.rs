@@ -3,6 +3,7 @@
 
 use std::time::UNIX_EPOCH;
 
+use distrilock_testing::story::Story;
 use distrilock_testing::{Daemon, V1};
 use serde_json::{Value, json};
 
@@ -149,6 +150,18 @@ fn tries_that_fail_for_a_day_are_reported_until_one_succeeds() {
             assert_eq!(output(&daemon, "last-run --check"), "");
         }
     }
+}
+
+/// The failure is older than any other that the check reports, but its repair has not ended.
+#[test]
+fn a_failure_is_reported_while_its_repair_takes_days() {
+    const NEW_YEAR_S: i64 = 1_798_761_600;
+    let mut story = Story::begin(NEW_YEAR_S);
+    let daemon = story.daemon().start();
+    let _repair = retry(&daemon, &json!({"key": "v1", "success": true}), &[0]);
+    story.advance(NEW_YEAR_S + 48 * 3600);
+    let mail = output(&daemon, "last-run --check");
+    assert!(mail.contains("ago with status 1"), "{mail}");
 }
 
 /// The key of the run before has failed for good, and the repair of this one must not erase that.

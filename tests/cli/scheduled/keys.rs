@@ -6,16 +6,12 @@ use distrilock_testing::story::Story;
 use distrilock_testing::{Daemon, Ended, Running, V1, command, ended, eventually, files, unix_ms, write_program};
 use serde_json::json;
 
-use super::support::{listed, output, run, run_through, stamp};
+use super::support::{WITHOUT_ONCE, listed, output, run, run_through, stamp};
 
 const SHOW_KEY: &str = "printenv DISTRILOCK_PERIOD";
 
 /// 1 January 2027, 00:00 UTC.
 const NEW_YEAR_S: i64 = 1_798_761_600;
-
-/// Makes a daemon look like one of release 0.6 that has taken over the session.
-const WITHOUT_ONCE: fn(String) -> Option<String> =
-    |request| Some(request.replace(r#""op":"once""#, r#""op":"unknown""#));
 
 /// A daemon and its clients, which live in a story.
 struct World {
@@ -233,6 +229,17 @@ fn a_full_disk_costs_no_key() {
             assert_eq!((again.code(), again.out.as_str()), (0, ""), "{option} {served}: {}", again.err);
         }
     }
+}
+
+/// The stamp is written before the key that finds no room. It must not pass for a run of the other
+/// job.
+#[test]
+fn a_key_without_room_does_not_repeat_another_job() {
+    let daemon = Daemon::setup().script("ulimit -f 3").start();
+    output(&daemon, "run --once-per 1d job true");
+    let serve = |number: u32| run(&daemon, &format!("run --once-for {number:0128} job,tape true"));
+    assert!((0..40).any(|number| serve(number).code() == 71));
+    assert_eq!(output(&daemon, "run --once-per 1d job echo ran"), "");
 }
 
 /// A run waits for a minute, in which one for another key comes and succeeds. Then it fails.

@@ -9,6 +9,7 @@ mod forget;
 mod incidents;
 mod interrupted;
 mod keys;
+mod older_daemon;
 mod records;
 mod rerun;
 mod rules;

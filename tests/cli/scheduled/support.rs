@@ -9,6 +9,10 @@ use std::thread;
 use distrilock_testing::{Daemon, Ended, Setup, V1, command, connect, ended};
 use serde_json::{Value, json};
 
+/// Makes a daemon look like one of release 0.6 that has taken over the session.
+pub(super) const WITHOUT_ONCE: fn(String) -> Option<String> =
+    |request| Some(request.replace(r#""op":"once""#, r#""op":"unknown""#));
+
 /// Runs a command line whose words have no spaces.
 pub(super) fn run(daemon: &Daemon, line: &str) -> Ended {
     ended(command(&daemon.tcp(), &Vec::from_iter(line.split(' '))))

@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use distrilock_testing::{DISTRILOCK, Daemon, Keyboard, Running, V1, command, eventually, unix_ms, write_program};
+use distrilock_testing::{
+    DISTRILOCK, Daemon, Keyboard, Running, Scripted, V1, command, ended, eventually, unix_ms, write_program,
+};
 use serde_json::json;
 
 use super::support::{listed, output, run, run_through, stamp};
@@ -48,6 +50,59 @@ fn a_command_that_never_started_has_not_run() {
     write_program(&path("own"), "#!/bin/sh\nexit 69\n");
     assert_eq!(run(&daemon, &format!("run --once-per 1d own {}", path("own").display())).code(), 69);
     assert_eq!(output(&daemon, "run --once-per 1d own echo ran"), "");
+}
+
+/// The host dies before it can take a start back, so it must not record one that it can foresee to
+/// fail.
+#[test]
+fn a_command_that_cannot_start_is_never_counted() {
+    let daemon = Daemon::start();
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    fs::write(path("plain"), "#!/bin/sh\n").unwrap();
+    write_program(&folder.path().join("crlf"), "#!/bin/sh\r\ntrue\r\n");
+    for program in ["not-installed".to_owned(), path("plain"), path("crlf")] {
+        let sick = run_through(&daemon, &format!("run --once-per 1d job {program}"), |request| {
+            if request.contains(r#""step":"undo""#) { None } else { Some(request) }
+        });
+        assert_eq!(listed(&daemon, "job")["run"], json!(null), "{program}: {}", sick.err);
+    }
+}
+
+/// The script's interpreter is missing, but its name is too long for the kernel, so sh runs it.
+#[test]
+fn a_command_that_starts_against_the_forecast_counts() {
+    let daemon = Daemon::start();
+    let folder = tempfile::tempdir().unwrap();
+    let script = folder.path().join("script");
+    write_program(&script, &format!("#!/{}\necho ran\n", "x".repeat(300)));
+    for expected in ["ran\n", ""] {
+        assert_eq!(output(&daemon, &format!("run --once-per 1d job {}", script.display())), expected);
+    }
+}
+
+/// Even with `-n`, a run that is due outlasts somebody who has the lock for a moment.
+#[test]
+fn a_run_that_must_not_block_waits_a_moment() {
+    let daemon = Daemon::start();
+    let mut holder = V1::connect(&daemon.tcp());
+    holder.acquire("job");
+    let words = ["run", "-n", "--once-per", "1d", "--connect-timeout", "30", "job", "echo", "ran"];
+    let mut running = Running::start(command(&daemon.tcp(), &words));
+    eventually("it waits", || holder.request(json!({"op": "peek", "lock": "job"}))["waiters"] == 1);
+    holder.release("job");
+    assert_eq!(running.end().out, "ran\n");
+}
+
+/// A run waits for as long as its period, but one that joins or is forced waits without limit.
+#[test]
+fn only_a_plain_run_has_a_limit_for_its_wait() {
+    for (options, has_limit) in [(&[][..], true), (&["--join"], false), (&["--force"], false)] {
+        let daemon = Scripted::start(|_| json!({"ok": false, "error": "timeout", "message": "it is held"}));
+        ended(command(daemon.server(), &[&["run", "--once-per", "1d"], options, &["job", "true"]].concat()));
+        let acquire = daemon.heard("acquire").pop().unwrap();
+        assert_eq!(acquire["wait_ms"].is_u64(), has_limit, "{options:?}: {acquire}");
+    }
 }
 
 /// A healthy host waits in the queue behind one that lacks the script, and then runs the job.

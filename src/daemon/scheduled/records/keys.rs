@@ -188,4 +188,18 @@ mod tests {
             prop_assert_eq!(KeyFile::parse(&text[..cut % text.len()]), Some(KeyFile::default()));
         }
     }
+
+    /// Three jobs have more keys than a list or the file can have. Each keeps its newest.
+    #[test]
+    fn the_oldest_keys_make_room() {
+        let key = |number: usize| format!("{number:0128}");
+        let list = |job| {
+            let keys = (0..=KEYS_KEPT).map(key).collect();
+            KeyList { job: JobKey(job), per: None, stamp_ms: 1, period_ms: 1, keys, keyless: None }
+        };
+        let text = KeyFile { lists: (0..3).map(list).collect(), ..KeyFile::default() }.into_text();
+        let lists = KeyFile::parse(&text).unwrap().lists;
+        assert_eq!(lists.len(), 3);
+        assert!(lists.iter().all(|list| list.keys.last() == Some(&key(KEYS_KEPT))));
+    }
 }

@@ -181,3 +181,31 @@ async fn write(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use distrilock_protocol::v1::OnceRun;
+
+    use super::*;
+
+    /// A daemon of 0.7 shows no end, and a moment later an end that it takes for an earlier one.
+    #[test]
+    fn an_end_during_a_short_wait_skips_the_run() {
+        let schedule = Schedule {
+            once: Once::PerStart,
+            serves: Serves::Time(0),
+            is_forced: false,
+            began: BootTime::now(),
+            names: Vec::new(),
+            shown_names: String::new(),
+            run: OnceRun::default(),
+        };
+        let daemon = OlderDaemon::default();
+        let mut replies = [verdict(None, None)];
+        daemon.complete(&schedule, OnceStep::Look { waited_ms: 100 }, &mut replies);
+        replies[0].ended_ms = Some(50);
+        replies[0].status = Some(0);
+        daemon.complete(&schedule, OnceStep::Check { waited_ms: 200 }, &mut replies);
+        assert_eq!(replies[0].why, Some(SkipWord::Ended));
+    }
+}

@@ -92,3 +92,29 @@ pub(super) fn last_run_ms(replies: &[OnceReply]) -> Option<u64> {
     let ages_ms: Option<Vec<u64>> = replies.iter().map(|reply| reply.age_ms).collect();
     ages_ms?.into_iter().max()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reply(why: Option<SkipWord>) -> OnceReply {
+        let mut reply = OnceReply::default();
+        reply.due = Some(why.is_none());
+        reply.why = why;
+        reply
+    }
+
+    /// The job has two names, and is due under the first.
+    #[test]
+    fn only_an_end_under_one_name_skips_the_job() {
+        assert!(deciding_reply(&[reply(None), reply(Some(SkipWord::Served))]).is_none());
+        assert!(deciding_reply(&[reply(None), reply(Some(SkipWord::Ended))]).is_some());
+    }
+
+    #[test]
+    fn a_failure_under_any_name_is_reported() {
+        let mut failed = reply(Some(SkipWord::Served));
+        failed.failed = true;
+        assert!(deciding_reply(&[reply(Some(SkipWord::Served)), failed]).unwrap().failed);
+    }
+}

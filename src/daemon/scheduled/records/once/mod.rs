@@ -83,3 +83,6 @@ impl OnceCall {
         reply
     }
 }
+
+#[cfg(test)]
+mod tests;
