@@ -1,11 +1,12 @@
 //! `distrilock cert` with revocation lists and certificates that it has not just written itself.
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
 use data_encoding::BASE64;
-use distrilock_testing::{DISTRILOCK, ended, lacks_namespace, not_run};
+use distrilock_testing::{DISTRILOCK, Running, ended, eventually, lacks_namespace, not_run};
+use nix::fcntl::{Flock, FlockArg};
 
 const WARNING: &str = "has a revocation list that cannot be read";
 
@@ -78,6 +79,8 @@ fn an_empty_list_stops_a_renewal() {
     let refused = ended(renew);
     assert!(refused.code() != 0 && refused.err.contains("has no revocation list"), "{}", refused.err);
     assert_eq!(certificate(), revoked);
+    // A new list would lack the earlier entries, too.
+    assert_ne!(distrilock(directory.path(), "cert revoke a x").0, 0);
 
     // A link whose target is missing has lost the list too.
     fs::remove_file(directory.path().join("a/crl.pem")).unwrap();
@@ -208,6 +211,82 @@ fn a_certificate_of_another_authority_is_not_reported_as_revoked() {
     cert(directory.path(), "revoke a x");
 }
 
+/// A renewal would admit a client that is revoked by a list in `ca.pem`, one of an authority that
+/// we do not trust, and one under the name of its file.
+#[test]
+fn a_renewal_admits_nobody_new() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    let read = |file: &str| fs::read_to_string(path(file)).unwrap();
+    for words in ["ca a", "client a x", "client a y", "revoke a x", "ca b", "client b z"] {
+        cert(directory.path(), words);
+    }
+    fs::write(path("a/ca.pem"), read("a/ca.pem") + &read("a/crl.pem")).unwrap();
+    fs::remove_file(path("a/crl.pem")).unwrap();
+    fs::rename(path("a/y.pem"), path("a/admin.pem")).unwrap();
+    fs::rename(path("b/z.pem"), path("a/z.pem")).unwrap();
+    let certificates = || ["a/x.pem", "a/admin.pem", "a/z.pem"].map(read);
+    let before = certificates();
+    cert(directory.path(), "renew a");
+    assert_eq!(certificates(), before);
+}
+
+#[test]
+fn the_certificate_from_before_a_renewal_is_revoked_too() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("a/x.pem");
+    for words in ["ca a", "client a x"] {
+        cert(directory.path(), words);
+    }
+    let old = fs::read(&file).unwrap();
+    for words in ["renew a", "revoke a x"] {
+        cert(directory.path(), words);
+    }
+    fs::write(&file, old).unwrap();
+    let mut list = Command::new(DISTRILOCK);
+    list.args(["cert", "list", "a"]).current_dir(&directory);
+    let listed = ended(list).out;
+    assert!(listed.lines().any(|line| line.starts_with("cert:x") && line.contains("revoked")), "{listed}");
+}
+
+/// Each command waits for the lock of another one. That then removes its file, and a third one has
+/// locked a new file before the first wakes up.
+#[test]
+fn commands_that_change_credentials_take_turns() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = &directory.path().canonicalize().unwrap();
+    assert_eq!(distrilock(directory, "token x --daemon 127.0.0.1 --tls-dir a").0, 0);
+    cert(directory, "client a x");
+    std::os::unix::fs::symlink("a/access.toml", directory.join("link")).unwrap();
+    for (words, lock_file) in [
+        ("cert renew a", "a/.distrilock.lock"),
+        ("cert revoke a x", "a/.distrilock.lock"),
+        ("cert retire a x", "a/.distrilock.lock"),
+        ("token revoke x --tls-dir a", "a/.distrilock.lock"),
+        ("token revoke x --access link", "a/.access.toml.lock"),
+    ] {
+        let path = directory.join(lock_file);
+        let lock = || Flock::lock(File::create(&path).unwrap(), FlockArg::LockExclusive).unwrap();
+        let first = lock();
+        let mut command = Command::new(DISTRILOCK);
+        command.args(words.split(' ')).current_dir(directory);
+        let mut running = Running::start(command);
+        let descriptors = format!("/proc/{}/fd", running.pid());
+        let waits = || {
+            assert_eq!(running.out() + &running.err(), "", "{words} has not waited");
+            let open = fs::read_dir(&descriptors).into_iter().flatten().flatten();
+            open.filter_map(|descriptor| fs::read_link(descriptor.path()).ok()).any(|file| file == path)
+        };
+        eventually("it waits", waits);
+        fs::remove_file(&path).unwrap();
+        let third = lock();
+        drop(first);
+        eventually("it waits again", waits);
+        drop(third);
+        assert_eq!(running.end().code(), 0, "{words}");
+    }
+}
+
 /// The client would otherwise expire unnoticed. Intact files of other kinds get no warning.
 #[test]
 fn a_damaged_certificate_is_left_out_with_a_warning() {
@@ -289,6 +368,7 @@ fn a_token_that_the_service_keeps_is_not_reported_as_revoked() {
         cp -p /etc/distrilock/access.toml /etc/rules.toml
         echo 'DISTRILOCKD_OPTIONS="--access /etc/rules.toml"' >/etc/default/distrilock
         fails 'still admits a token' token revoke ci
+        fails 'still admits a token' cert retire /etc/distrilock/tls ci
         distrilock token revoke ci --access /etc/rules.toml
         distrilock token revoke ci
     "#;

@@ -160,6 +160,18 @@ fn a_token_is_replaced() {
     assert_eq!(ci.request(json!({"op": "verify", "lock": "ci-1"}))["ok"], true);
 }
 
+/// A session that may lock everything skips the check of each request, until the rules change.
+#[test]
+fn a_revoked_token_loses_the_right_to_all_locks() {
+    let rules = rules().replace("names = [\"ci-*\"]\n", "");
+    let place = Ruled::start(&rules);
+    let mut ci = place.tcp();
+    ci.request(json!({"op": "hello", "token": TOKEN}));
+    ci.acquire("a");
+    place.reload(&rules.replace(HASH, OTHER_HASH), "were read anew");
+    refused(&ci.request(json!({"op": "acquire", "lock": "other"})), &["other"]);
+}
+
 /// The watcher misses a change, and would otherwise take the silence for an idle daemon.
 #[test]
 fn a_watcher_is_told_that_its_token_is_revoked() {

@@ -162,3 +162,67 @@ fn clients_beyond_those_watched_are_revoked() {
     tls.reload().unwrap();
     assert!(left_out.is_revoked());
 }
+
+/// The table of connections grows, and drops the clients that have gone.
+#[test]
+fn a_revocation_reaches_each_connection_of_an_early_client() {
+    let site = Site::new();
+    let tls = site.start();
+    let tomorrow = SystemTime::now() + DAY;
+    let early = site.client(1, tomorrow);
+    let connections = [(); 2].map(|()| tls.track(&early, &tls.for_streams()).unwrap());
+    for serial in 2..10 {
+        tls.track(&site.client(serial, tomorrow), &tls.for_streams());
+    }
+    site.revoke(1);
+    tls.reload().unwrap();
+    assert!(connections.iter().all(|chain| chain.is_revoked()));
+}
+
+#[test]
+fn a_revocation_does_not_wait_for_the_daemons_certificate() {
+    let site = Site::new();
+    let tls = site.start();
+    let chain = tls.track(&site.client(1, SystemTime::now() + DAY), &tls.for_streams()).unwrap();
+    site.write("cert.pem", "");
+    site.revoke(1);
+    assert!(tls.reload().is_err());
+    assert!(chain.is_revoked());
+}
+
+#[test]
+fn an_emptied_list_stays_in_force() {
+    let site = Site::new();
+    let tls = site.start();
+    let chain = tls.track(&site.client(1, SystemTime::now() + DAY), &tls.for_streams()).unwrap();
+    site.revoke(1);
+    tls.reload().unwrap();
+    site.write("crl.pem", "");
+    assert!(tls.reload().is_err());
+    assert!(chain.is_revoked());
+}
+
+#[test]
+fn a_list_among_the_authorities_counts() {
+    let site = Site::new();
+    let tls = site.start();
+    let chain = tls.track(&site.client(1, SystemTime::now() + DAY), &tls.for_streams()).unwrap();
+    site.revoke(1);
+    let list = site.directory.path().join("crl.pem");
+    site.write("ca.pem", &(site.authority.pem() + &fs::read_to_string(&list).unwrap()));
+    fs::remove_file(list).unwrap();
+    tls.reload().unwrap();
+    assert!(chain.is_revoked());
+}
+
+/// The authority has a new key under its old name, and only the old key has made a list.
+#[test]
+fn the_list_of_a_namesake_hides_no_loss() {
+    let site = Site::new();
+    let namesake = Site::new();
+    site.write("ca.pem", &(site.authority.pem() + &namesake.authority.pem()));
+    site.revoke(1);
+    let tls = site.start();
+    let have_lists = Vec::from_iter(locked(&tls.loaded).clients.in_use.iter().map(|authority| authority.has_list));
+    assert_eq!(have_lists, [true, false]);
+}
