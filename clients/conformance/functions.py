@@ -84,11 +84,11 @@ class Script:
         return [each for each in self.requests if _step_or_op(each) == step]
 
 
-def _waits(acquire: Message) -> bool:
+def waits(acquire: Message) -> bool:
     return bool(acquire.get("wait_ms", 0) != 0)
 
 
-def _schedule(stage: Stage, knows_once: bool = True, has_delay: bool = False, **members: object) -> Script:
+def schedule(stage: Stage, knows_once: bool = True, has_delay: bool = False, **members: object) -> Script:
     """Lets the client call for a run of the job `a`."""
     stage.client.needs("once")
     welcome: Message = {"once": True} if knows_once else {}
@@ -103,7 +103,7 @@ def _schedule(stage: Stage, knows_once: bool = True, has_delay: bool = False, **
 def a_run_that_is_due_is_recorded(stage: Stage) -> None:
     """A job has two names, and only one of them has another job's record. So it is due, and each
     step is taken for each name, with the same description of the run."""
-    script = _schedule(stage, locks=["a", "b"], per="day", zone="Europe/Paris")
+    script = schedule(stage, locks=["a", "b"], per="day", zone="Europe/Paris")
     script.answers["check"] = lambda request: script.agree(request, **(SKIP if request["lock"] == "a" else {}))
     with stage.answering(script):
         assert stage.client.answer("working")["key"] == DATE, "the function does not get the daemon's key"
@@ -119,7 +119,7 @@ def a_run_that_is_due_is_recorded(stage: Stage) -> None:
 
 def a_run_that_is_not_due_is_skipped(stage: Stage) -> None:
     """The key has been served. The function is not called, and nothing is recorded."""
-    script = _schedule(stage, key="v42")
+    script = schedule(stage, key="v42")
     script.answers["check"] = lambda request: script.agree(request, **SKIP)
     with stage.answering(script):
         stage.client.answer("skipped")
@@ -129,7 +129,7 @@ def a_run_that_is_not_due_is_skipped(stage: Stage) -> None:
 
 def a_run_that_fails_is_recorded_as_failed(stage: Stage) -> None:
     """The function fails. The record says so, and the program gets the function's error."""
-    script = _schedule(stage, every_ms=60_000)
+    script = schedule(stage, every_ms=60_000)
     with stage.answering(script):
         stage.client.answer("working")
         stage.client.do("finish", "work_failed", fails=True)
@@ -139,7 +139,7 @@ def a_run_that_fails_is_recorded_as_failed(stage: Stage) -> None:
 
 def a_run_that_cannot_be_recorded_does_not_begin(stage: Stage) -> None:
     """Otherwise every host would run the job."""
-    script = _schedule(stage, key="v42")
+    script = schedule(stage, key="v42")
     script.refuse("begin", "storage")
     with stage.answering(script):
         assert stage.client.answer("refused")["error"] == "storage"
@@ -147,7 +147,7 @@ def a_run_that_cannot_be_recorded_does_not_begin(stage: Stage) -> None:
 
 def a_run_whose_success_is_not_recorded_has_failed(stage: Stage) -> None:
     """Only successes count, so the job will run again."""
-    script = _schedule(stage, key="v42", success=True)
+    script = schedule(stage, key="v42", success=True)
     script.refuse("end", "storage")
     with stage.answering(script):
         stage.client.answer("working")
@@ -155,8 +155,17 @@ def a_run_whose_success_is_not_recorded_has_failed(stage: Stage) -> None:
     assert script.of("end")[0]["run"]["success"] is True, script.requests
 
 
+def a_run_that_joins_has_to_record_its_success(stage: Stage) -> None:
+    """To join implies that only successes count."""
+    script = schedule(stage, key="v42", join=True)
+    script.refuse("end", "storage")
+    with stage.answering(script):
+        stage.client.answer("working")
+        assert stage.client.do("finish", "refused")["error"] == "storage"
+
+
 def _lose_a_run(stage: Stage, lingers: bool) -> None:
-    script = _schedule(stage, key="v42", success=True, lingers=lingers)
+    script = schedule(stage, key="v42", success=True, lingers=lingers)
     with stage.answering(script):
         stage.client.answer("working")
         stage.peer.say(REVOKE)
@@ -182,8 +191,8 @@ def a_run_that_returns_after_a_loss_has_failed(stage: Stage) -> None:
 def a_run_waits_until_another_host_has_run(stage: Stage) -> None:
     """The lock is busy and the job is due. The call waits for as long as the daemon suggests, and
     is skipped when a later look finds a record."""
-    script = _schedule(stage, key="v42")
-    script.answers["acquire"] = lambda request: None if _waits(request) else stage.peer.no(request, "busy")
+    script = schedule(stage, key="v42")
+    script.answers["acquire"] = lambda request: None if waits(request) else stage.peer.no(request, "busy")
     script.answers["look"] = lambda request: script.agree(request, **(SKIP if len(script.of("look")) > 2 else {}))
     with stage.answering(script):
         stage.client.answer("skipped")
@@ -194,8 +203,8 @@ def a_run_waits_until_another_host_has_run(stage: Stage) -> None:
 
 def a_run_joins_and_takes_over(stage: Stage) -> None:
     """The call waits without limit. The other host fails, so the job is still due under the lock."""
-    script = _schedule(stage, key="v42", join=True)
-    script.answers["acquire"] = lambda it: script.agree(it) if _waits(it) else stage.peer.no(it, "busy")
+    script = schedule(stage, key="v42", join=True)
+    script.answers["acquire"] = lambda it: script.agree(it) if waits(it) else stage.peer.no(it, "busy")
     with stage.answering(script):
         stage.client.answer("working")
         stage.client.do("finish", "done")
@@ -205,8 +214,8 @@ def a_run_joins_and_takes_over(stage: Stage) -> None:
 
 def a_run_that_stays_busy_is_not_skipped(stage: Stage) -> None:
     """Another job keeps the lock for the whole wait. This one was due and has not run."""
-    script = _schedule(stage, key="v42", wait_ms=60_000)
-    script.answers["acquire"] = lambda request: stage.peer.no(request, "timeout" if _waits(request) else "busy")
+    script = schedule(stage, key="v42", wait_ms=60_000)
+    script.answers["acquire"] = lambda request: stage.peer.no(request, "timeout" if waits(request) else "busy")
     with stage.answering(script):
         assert stage.client.answer("refused")["error"] == "timeout"
     assert script.of("acquire")[1]["wait_ms"] < 61_000, script.requests
@@ -214,7 +223,7 @@ def a_run_that_stays_busy_is_not_skipped(stage: Stage) -> None:
 
 def a_run_at_an_older_daemon_is_refused(stage: Stage) -> None:
     """The call fails before it takes a lock."""
-    script = _schedule(stage, knows_once=False, key="v42")
+    script = schedule(stage, knows_once=False, key="v42")
     with stage.answering(script):
         assert stage.client.answer("refused")["error"] == "unknown_op"
     assert not script.said(), script.said()
@@ -228,7 +237,7 @@ def _logged(stage: Stage) -> List[str]:
 
 def a_run_is_skipped_by_an_end_under_any_name(stage: Stage) -> None:
     """Another run of the job has ended during the wait, and a third job has used `a` since."""
-    script = _schedule(stage, locks=["a", "b"], key="v42")
+    script = schedule(stage, locks=["a", "b"], key="v42")
     script.answer_by_name("check", a={"notices": ["due"]}, b=ENDED)
     with stage.answering(script):
         stage.client.answer("skipped")
@@ -238,8 +247,8 @@ def a_run_is_skipped_by_an_end_under_any_name(stage: Stage) -> None:
 
 def a_run_stops_waiting_at_an_end_under_any_name(stage: Stage) -> None:
     """The same is found by a look. That run has failed, which the daemon says twice."""
-    script = _schedule(stage, locks=["a", "b"], key="v42")
-    script.answers["acquire"] = lambda request: None if _waits(request) else stage.peer.no(request, "busy")
+    script = schedule(stage, locks=["a", "b"], key="v42")
+    script.answers["acquire"] = lambda request: None if waits(request) else stage.peer.no(request, "busy")
     script.answer_by_name("look", b={**ENDED, "failed": True, "notices": [ENDED["message"]]})
     with stage.answering(script):
         stage.client.answer("skipped")
@@ -250,7 +259,7 @@ def a_run_that_is_skipped_after_a_failure_says_so(stage: Stage) -> None:
     """Each call logs each distinct sentence once, so a second call logs them again."""
     failed = {**SKIP, "failed": True, "message": "it has failed"}
     for _ in range(2):
-        script = _schedule(stage, locks=["a", "b"], key="v42")
+        script = schedule(stage, locks=["a", "b"], key="v42")
         script.answer_by_name("check", a={**failed, "notices": ["one"]}, b={**failed, "notices": ["one", "two"]})
         with stage.answering(script):
             stage.client.answer("skipped")
@@ -259,8 +268,8 @@ def a_run_that_is_skipped_after_a_failure_says_so(stage: Stage) -> None:
 
 def a_run_logs_the_notices_of_its_start(stage: Stage) -> None:
     """The job is due, so what the look and the check say is not passed on."""
-    script = _schedule(stage, locks=["a", "b"], key="v42")
-    script.answers["acquire"] = lambda it: script.agree(it) if _waits(it) else stage.peer.no(it, "busy")
+    script = schedule(stage, locks=["a", "b"], key="v42")
+    script.answers["acquire"] = lambda it: script.agree(it) if waits(it) else stage.peer.no(it, "busy")
     for step in "look", "check":
         script.answer_by_name(step, a={**SKIP, "failed": True, "notices": [step]}, b={"notices": [step]})
     script.answer_by_name("begin", a={"notices": ["one"]}, b={"notices": ["one", "two"]})
@@ -273,7 +282,7 @@ def a_run_logs_the_notices_of_its_start(stage: Stage) -> None:
 def a_run_whose_start_is_refused_is_taken_back(stage: Stage) -> None:
     """`begin` is refused under the third of four names. Another run has served under the first, and
     must stay recorded."""
-    script = _schedule(stage, locks=["a", "b", "c", "d"], key="v42")
+    script = schedule(stage, locks=["a", "b", "c", "d"], key="v42")
     script.answer_by_name("check", a=SKIP, b={"age_ms": LAST_RUN_MS})
     script.answers["begin"] = lambda it: stage.peer.no(it, "storage") if it["lock"] == "c" else script.agree(it)
     with stage.answering(script):
@@ -286,7 +295,7 @@ def a_run_whose_start_is_refused_is_taken_back(stage: Stage) -> None:
 
 def a_run_that_has_not_counted_is_not_taken_back(stage: Stage) -> None:
     """Only successes count, so there is nothing to undo."""
-    script = _schedule(stage, key="v42", success=True)
+    script = schedule(stage, key="v42", success=True)
     script.refuse("begin", "storage")
     with stage.answering(script):
         stage.client.answer("refused")
@@ -295,7 +304,7 @@ def a_run_that_has_not_counted_is_not_taken_back(stage: Stage) -> None:
 
 def a_run_that_cannot_be_taken_back_says_so(stage: Stage) -> None:
     """The lock is revoked while the start is being recorded, and every `undo` is refused."""
-    script = _schedule(stage, locks=["a", "b"], key="v42")
+    script = schedule(stage, locks=["a", "b"], key="v42")
     begin = script.hold_back("begin", "b")
     script.refuse("undo", "storage")
     with stage.answering(script):
@@ -306,6 +315,18 @@ def a_run_that_cannot_be_taken_back_says_so(stage: Stage) -> None:
     assert script.last_steps() == [("undo", "a", None), ("undo", "b", None)], script.requests
     (logged,) = _logged(stage)
     assert "other hosts may skip" in logged, logged
+
+
+def a_run_that_is_lost_at_its_start_begins_under_no_more_names(stage: Stage) -> None:
+    """The locks are revoked while the start is being recorded under the first name."""
+    script = schedule(stage, locks=["a", "b"], key="v42")
+    begin = script.hold_back("begin", "a")
+    with stage.answering(script):
+        request = begin()
+        stage.peer.say(REVOKE)
+        script.agree(request)
+        stage.client.answer("lost")
+    assert script.last_steps() == [("undo", "a", None)], script.requests
 
 
 def _interrupt(stage: Stage, script: Script, request: Message, *outcomes: str) -> None:
@@ -325,7 +346,7 @@ def _interrupt(stage: Stage, script: Script, request: Message, *outcomes: str) -
 def a_run_that_is_cancelled_at_its_start_is_taken_back(stage: Stage) -> None:
     """The start has counted under both names, but the function is not called."""
     stage.client.needs("cancel")
-    script = _schedule(stage, locks=["a", "b"], key="v42", interruptible=True)
+    script = schedule(stage, locks=["a", "b"], key="v42", interruptible=True)
     begin = script.hold_back("begin", "b")
     with stage.answering(script):
         _interrupt(stage, script, begin(), "cancelled")
@@ -335,7 +356,7 @@ def a_run_that_is_cancelled_at_its_start_is_taken_back(stage: Stage) -> None:
 def a_run_that_is_cancelled_at_its_end_is_recorded(stage: Stage) -> None:
     """The function has returned, and its success is recorded under only one name so far."""
     stage.client.needs("cancel")
-    script = _schedule(stage, locks=["a", "b"], key="v42", success=True, interruptible=True, blind=True)
+    script = schedule(stage, locks=["a", "b"], key="v42", success=True, interruptible=True, blind=True)
     end = script.hold_back("end", "a")
     with stage.answering(script):
         stage.client.answer("working")
@@ -346,7 +367,7 @@ def a_run_that_is_cancelled_at_its_end_is_recorded(stage: Stage) -> None:
 
 def a_run_ends_under_every_name(stage: Stage) -> None:
     """The end is refused under the first name. The run has counted, so that is no error."""
-    script = _schedule(stage, locks=["a", "b"], key="v42")
+    script = schedule(stage, locks=["a", "b"], key="v42")
     script.refuse("end", "storage")
     with stage.answering(script):
         stage.client.answer("working")
@@ -354,13 +375,13 @@ def a_run_ends_under_every_name(stage: Stage) -> None:
     assert script.last_steps() == [("end", "a", 0), ("end", "b", 0)], script.requests
 
 
-def _stop_during_a_run(stage: Stage, outcome: str, *, is_blind: bool) -> List[Tuple[str, str, object]]:
-    script = _schedule(stage, has_delay=True, key="v42", join=True, blind=is_blind, lingers=not is_blind)
+def _revoke_a_run(stage: Stage, outcome: str, *events: Message, is_blind: bool) -> List[Tuple[str, str, object]]:
+    script = schedule(stage, has_delay=True, key="v42", join=True, blind=is_blind, lingers=not is_blind)
     told: queue.Queue[Message] = queue.Queue()
     script.answers["stopping"] = told.put
     with stage.answering(script):
         stage.client.answer("working")
-        stage.peer.say(delay.REVOKE, delay.LOST)
+        stage.peer.say(*events)
         script.agree(told.get(timeout=TIMEOUT))
         if not is_blind:
             stage.client.lost()
@@ -371,17 +392,25 @@ def _stop_during_a_run(stage: Stage, outcome: str, *, is_blind: bool) -> List[Tu
 def a_run_that_has_not_noticed_a_stop_succeeds(stage: Stage) -> None:
     """The daemon stops, and keeps the lock for a function that never looks. So that has done all of
     its work, which must not be repeated."""
-    assert (steps := _stop_during_a_run(stage, "done", is_blind=True)) == [("end", "a", 0)], steps
+    steps = _revoke_a_run(stage, "done", delay.REVOKE, delay.LOST, is_blind=True)
+    assert steps == [("end", "a", 0)], steps
 
 
 def a_run_that_has_noticed_a_stop_has_failed(stage: Stage) -> None:
     """The function may have ended early."""
-    assert (steps := _stop_during_a_run(stage, "lost", is_blind=False)) == [("end", "a", 1)], steps
+    steps = _revoke_a_run(stage, "lost", delay.REVOKE, delay.LOST, is_blind=False)
+    assert steps == [("end", "a", 1)], steps
+
+
+def a_run_that_has_not_noticed_a_kick_has_failed(stage: Stage) -> None:
+    """Only a stop of the daemon is excused."""
+    steps = _revoke_a_run(stage, "lost", REVOKE, is_blind=True)
+    assert steps == [("end", "a", 1)], steps
 
 
 def a_run_asks_again_after_a_cycle(stage: Stage) -> None:
     """The refusal has freed the names that the request had gathered, which ends the cycle."""
-    script = _schedule(stage, locks=["a", "b"], key="v42")
+    script = schedule(stage, locks=["a", "b"], key="v42")
     refusals = ["deadlock", "busy"]
     script.answers["acquire"] = lambda it: stage.peer.no(it, refusals.pop()) if refusals else script.agree(it)
     with stage.answering(script):
@@ -468,6 +497,7 @@ SCENARIOS = [
     a_run_that_fails_is_recorded_as_failed,
     a_run_that_cannot_be_recorded_does_not_begin,
     a_run_whose_success_is_not_recorded_has_failed,
+    a_run_that_joins_has_to_record_its_success,
     a_run_that_a_loss_stops_has_failed,
     a_run_that_returns_after_a_loss_has_failed,
     a_run_waits_until_another_host_has_run,
@@ -481,10 +511,12 @@ SCENARIOS = [
     a_run_whose_start_is_refused_is_taken_back,
     a_run_that_has_not_counted_is_not_taken_back,
     a_run_that_cannot_be_taken_back_says_so,
+    a_run_that_is_lost_at_its_start_begins_under_no_more_names,
     a_run_that_is_cancelled_at_its_start_is_taken_back,
     a_run_that_is_cancelled_at_its_end_is_recorded,
     a_run_ends_under_every_name,
     a_run_that_has_not_noticed_a_stop_succeeds,
     a_run_that_has_noticed_a_stop_has_failed,
+    a_run_that_has_not_noticed_a_kick_has_failed,
     a_run_asks_again_after_a_cycle,
 ]

@@ -7,7 +7,7 @@ import socket
 import time
 from typing import List
 
-from scripted import TIMEOUT
+from scripted import TIMEOUT, Message
 from stage import QUIET, Stage
 
 LOCK = "ledger"
@@ -93,12 +93,20 @@ def overdue_after_the_loss_of_one_lock(stage: Stage) -> None:
 
 
 def not_overdue_after_a_release(stage: Stage) -> None:
-    """The program releases its lost lock in time."""
+    """The program releases its lost lock in time. Another lock then keeps the client's timers going."""
+
+    def answer(request: Message) -> None:
+        if request["op"] == "acquire":
+            stage.peer.yes(request, lock="a")
+        else:
+            stage.peer.no(request, "not_held")
+
     stop = _hold(stage)
     stage.peer.say({"event": "lost", "lock": LOCK, "reason": "its file was removed"})
     stage.client.lost()
-    with stage.answering(lambda request: stage.peer.no(request, "not_held")):
+    with stage.answering(answer):
         stage.client.do("release", "lost")
+        stage.client.do("acquire", "held", lock="a")
     _logs_nothing(stage, stop)
 
 
