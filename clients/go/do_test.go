@@ -205,6 +205,45 @@ func TestDoReusesAConnectionOnlyWithEqualSettings(t *testing.T) {
 	equal(t, connectionOfDo(config) == idle, true)
 }
 
+// Its credential may have been withdrawn since. Timers stand still while the host sleeps.
+func TestDoReusesNoConnectionThatIsTooOld(t *testing.T) {
+	config := doConfig(t, daemonFor(t).tcp)
+	idle := idleOfDo(config)
+	idle.with(func(s *session) { idle.opened = s.now - reuseTime })
+	equal(t, connectionOfDo(config) == idle, false)
+}
+
+// Otherwise the end of its idle time would close it under the next work.
+func TestAConnectionThatDoReusesNoLongerExpires(t *testing.T) {
+	config := doConfig(t, daemonFor(t).tcp)
+	idle := idleOfDo(config)
+	var expiry *time.Timer
+	lender.mutex.Lock()
+	for _, loan := range lender.idle {
+		if loan.client.main == idle {
+			expiry = loan.expiry
+		}
+	}
+	lender.mutex.Unlock()
+	check(config.Do(background, "x", func(context.Context) error {
+		equal(t, expiry.Stop(), false)
+		return nil
+	}))
+}
+
+// Such a call must not be repeated, and a replacement that is under way would hit the next call.
+func TestADoThatReplacesHasAConnectionOfItsOwn(t *testing.T) {
+	config := doConfig(t, daemonFor(t).tcp)
+	idle := idleOfDo(config)
+	check(config.Do(background, "x", func(ctx context.Context) error {
+		used := FromContext(ctx).connection
+		equal(t, used == idle, false)
+		used.with(func(*session) { used.opened += 2 * testTimeout })
+		return nil
+	}, Replace(ReplaceAll)))
+	equal(t, connectionOfDo(config) == idle, true)
+}
+
 func TestDoFollowsTheVariables(t *testing.T) {
 	d := startDaemon()
 	t.Cleanup(d.stop)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -66,6 +68,49 @@ func TestWorkThatDoesNotReturnLeavesTheJobDue(t *testing.T) {
 	}
 }
 
+// Work that never looks at its own lock may have ended early all the same, so the job stays due.
+func TestWorkThatSeesAStopOnAnotherLockLeavesTheJobDue(t *testing.T) {
+	d := daemonFor(t, slowDeadAfter)
+	config, job := Config{Server: d.tcp, StopWithin: slowStopWithin}, Job{Names: []string{"a"}, Key: "v1", Success: true}
+	other := must(connected(t, config).Lock(background, "b"))
+	_, err := config.Once(background, job, func(ctx context.Context, _ string) error {
+		check(d.process.Process.Signal(syscall.SIGTERM))
+		<-FromContext(ctx).gone.done() // The program learns nothing by this.
+		<-other.Context().Done()
+		return nil
+	})
+	is(t, err, ErrRevoked)
+	is(t, other.Release(), ErrRevoked)
+	check(d.process.Wait())
+	d.run()
+	equal(t, must(config.Once(background, job, func(context.Context, string) error { return nil })), true)
+}
+
+// The work has given up a request for a stamp. The daemon would refuse the end until it has answered.
+func TestTheEndOfARunWaitsForAnAbandonedStamp(t *testing.T) {
+	config, job := Config{Server: daemonFor(t).tcp}, Job{Names: []string{"a"}, Key: "v1"}
+	var isAnswered atomic.Bool
+	must(config.Once(background, job, func(ctx context.Context, _ string) error {
+		semaphore := FromContext(ctx).stampSemaphore()
+		semaphore <- struct{}{}
+		time.AfterFunc(300*time.Millisecond, func() {
+			isAnswered.Store(true)
+			<-semaphore
+		})
+		return nil
+	}))
+	equal(t, isAnswered.Load(), true)
+}
+
+// The lock is busy and the job is due, so the call fails at once.
+func TestARunWithANegativeWaitDoesNotWait(t *testing.T) {
+	d := daemonFor(t)
+	must(d.client(t).Lock(background, "a"))
+	ctx, cancel := context.WithTimeout(background, testTimeout/2)
+	defer cancel()
+	is(t, errorOf(Config{Server: d.tcp}.Once(ctx, Job{Names: []string{"a"}, Key: "v1", Wait: -1}, nil)), ErrBusy)
+}
+
 // A job says what it serves in exactly one way, and its times have a unit.
 func TestAWrongJobIsRefusedBeforeConnecting(t *testing.T) {
 	names := []string{"a"}
@@ -89,4 +134,12 @@ func TestALeaderEndsWithItsContextOrItsWork(t *testing.T) {
 	is(t, <-ended, context.Canceled)
 	check(held.Release())
 	is(t, config.Lead(background, "a", func(context.Context) error { return ErrLost }), ErrLost)
+}
+
+// No further attempt would fix a setting, or an option that a leader cannot have.
+func TestALeaderReturnsMistakes(t *testing.T) {
+	ctx, cancel := context.WithTimeout(background, testTimeout/2)
+	defer cancel()
+	is(t, Config{Server: "junk://db1"}.Lead(ctx, "a", noWork), ErrConfig)
+	is(t, Lead(ctx, "a", noWork, Replace(ReplaceWaiting)), ErrBadRequest)
 }

@@ -2,9 +2,10 @@
 
 import assert from "node:assert/strict";
 import { once as event } from "node:events";
-import { test } from "node:test";
-import { lead, once, run } from "../dist/node/index.js";
-import { daemon, queued } from "./support.js";
+import { type TestContext, test } from "node:test";
+import { Grant } from "../dist/grant.js";
+import { type Lock, lead, once, run } from "../dist/node/index.js";
+import { daemon, daemonOver, eventually, queued } from "./support.js";
 
 test("jobs that share a name have their own records, and a stamp of another job is warned of", async (t) => {
   const { server } = await daemon(t);
@@ -43,6 +44,40 @@ test("a success is recorded even if the work has not awaited its own records", a
   await once("a", job, (_, lock) => stamps.push(lock.stamp(), lock.stamp(), lock.stamp()));
   await Promise.all(stamps);
   assert.equal((await once("a", job, () => {})).ran, false);
+});
+
+/** Stops the daemon during work that cannot look at its lock. Resolves to whether the job stays due. */
+async function staysDueAfterAStop(t: TestContext, then: (other: Lock, controller: AbortController) => unknown) {
+  const { a, child, directory, server } = await daemon(t);
+  const job = { forKey: "v1", success: true };
+  const other = await a.lock("b");
+  const controller = new AbortController();
+  const exited = event(child, "exit");
+  const losses = t.mock.method(Grant.prototype, "lose").mock;
+  const stopped = once("a", { server, ...job, signal: controller.signal }, async () => {
+    child.kill("SIGTERM");
+    // The program learns nothing by this.
+    await eventually(() => losses.calls.some((call) => (call.this as Grant).locks[0]?.name === "a"));
+    await then(other, controller);
+  });
+  await assert.rejects(stopped);
+  await a.close();
+  await exited;
+  const next = await daemonOver(t, directory);
+  return (await once("a", { server: next.server, ...job }, () => {})).ran;
+}
+
+test("work that sees a stop on another lock leaves the job due", async (t) => {
+  assert.equal(await staysDueAfterAStop(t, (other) => other.waitLost()), true);
+});
+
+test("work that is aborted during a stop leaves the job due", async (t) => {
+  assert.equal(await staysDueAfterAStop(t, (_, controller) => controller.abort()), true);
+});
+
+test("a leader does not take a wrong setting for an outage", async () => {
+  const leading = lead("a", { server: "junk://db1", signal: AbortSignal.timeout(30_000) }, () => {});
+  await assert.rejects(leading, /junk/);
 });
 
 test("a leader that waits ends with its signal", async (t) => {

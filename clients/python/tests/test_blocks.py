@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 import tempfile
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack
-from typing import Callable, Iterator
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from typing import AsyncIterator, Callable, Iterator
 from unittest import mock
 
 from support import TIMEOUT, Daemon, eventually
@@ -105,6 +106,28 @@ class BlocksTest(unittest.IsolatedAsyncioTestCase):
             await held.verify()
         self.assertFalse(self.is_locked())
 
+    def test_no_block_begins_between_the_last_one_and_the_release(self) -> None:
+        held = distrilock.lock("a")
+        with mock.patch.object(held, "release"), held:
+            pass
+        self.assertRaisesRegex(LostError, IN_USE, in_a_statement, held, self.fail)
+        held.release()
+
+    def test_a_block_may_begin_inside_that_of_a_stack(self) -> None:
+        with distrilock.lock("a") as held:
+            in_a_stack(held, lambda: in_a_statement(held, held.verify))
+
+    async def test_a_block_may_begin_inside_that_of_a_context_manager(self) -> None:
+        """The outer block's frame is suspended, but belongs to the same task."""
+
+        @asynccontextmanager
+        async def holding() -> AsyncIterator[aio.Held]:
+            async with aio.lock("a") as held:
+                yield held
+
+        async with holding() as held, held:
+            await held.verify()
+
     def test_an_inner_block_leaves_the_lock_to_the_outer_one(self) -> None:
         with distrilock.lock("a") as held:
             for inner in in_a_statement, in_a_stack:
@@ -159,6 +182,11 @@ class BlocksTest(unittest.IsolatedAsyncioTestCase):
             async with tasks_held:
                 self.fail()
         self.assertFalse(self.is_locked())
+
+    def test_an_exit_with_status_0_does_not_hide_a_loss(self) -> None:
+        with self.assertRaises(LostError), distrilock.Client() as client, client.lock("a"):
+            client.close()
+            sys.exit(0)
 
     def test_no_block_begins_on_a_file_lock_that_is_lost_or_released(self) -> None:
         lock, name = filelock.FileLock(self.path), filelock.name_of_path(self.path)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
 import os
 import signal
 import subprocess
@@ -14,7 +15,7 @@ import time
 import unittest
 import warnings
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import datetime, timedelta, timezone
 from functools import partial
 from typing import Any, Callable, Dict, List, Optional
@@ -263,6 +264,43 @@ class FunctionsTest(unittest.TestCase):
         self.assertEqual(self.counts("v1", sys.exit), [True] * 4)
         self.assertEqual(self.counts("v2", leave), [True] * 4)
         self.assertEqual(self.counts("v3", partial(leave, signal.SIGUSR1, None)), [True] * 4)
+        handler_of: Any = signal.getsignal
+        self.assertEqual(self.counts("v4", lambda: handler_of(signal.SIGUSR1)(signal.SIGUSR1, None)), [True] * 4)
+
+    def test_an_exit_with_another_status_is_no_success(self) -> None:
+        job = distrilock.once("a", for_key="v1", success=True)
+        self.assertRaises(SystemExit, job.run, lambda _: sys.exit(3))
+        self.assertTrue(job.run(repr))
+
+    def test_a_handler_that_leaves_few_traces_is_found(self) -> None:
+        """It is set before the run, and has spoilt its arguments by the time it exits."""
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.getsignal(signal.SIGUSR1))
+
+        def restores(status: int, number: int, frame: object) -> None:
+            signal.signal(number, signal.SIG_IGN)
+            del number, frame
+            sys.exit(status)
+
+        def describes(number: int, frame: object) -> None:
+            frame = repr(frame)
+            sys.exit(0)
+
+        handlers: List[Any] = [partial(restores, 0), describes]
+        for index, handler in enumerate(handlers):
+            job = distrilock.once("a", for_key=f"v{index}", success=True)
+            signal.signal(signal.SIGUSR1, handler)
+            self.assertRaises(SystemExit, job.run, lambda _: signal.raise_signal(signal.SIGUSR1))
+            self.assertTrue(job.run(repr))
+
+    def test_a_job_that_runs_after_a_handlers_exit_may_succeed(self) -> None:
+        """It is part of the program's clean-up, so that exit is the context of its own."""
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, lambda *_: sys.exit(0)))
+        job = distrilock.once("a", for_key="v1", success=True)
+        try:
+            signal.raise_signal(signal.SIGUSR1)
+        except SystemExit:
+            self.assertRaises(SystemExit, job.run, lambda _: sys.exit(0))
+        self.assertFalse(job.run(repr))
 
     def test_a_handler_without_its_arguments_is_judged_by_its_caller(self) -> None:
         """One function ends the finished work, and handles a signal that interrupts it."""
@@ -284,11 +322,15 @@ class FunctionsTest(unittest.TestCase):
         def interrupted_in_the_other_branch() -> None:
             (signal.raise_signal if service else stop)(signal.SIGUSR1)
 
+        def interrupted_in_the_last_branch() -> None:
+            (stop if not service else signal.raise_signal)(signal.SIGUSR1)
+
         self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, stop))
         self.assertEqual(self.counts("v1", stop), [True] * 4)
         self.assertEqual(self.counts("v2", by_attribute), [True] * 4)
         self.assertEqual(self.counts("v3", interrupted_in_the_arguments), [False] * 4)
         self.assertEqual(self.counts("v4", interrupted_in_the_other_branch), [False] * 4)
+        self.assertEqual(self.counts("v5", interrupted_in_the_last_branch), [False] * 4)
 
     def test_an_exit_from_an_event_loops_handler_is_no_success(self) -> None:
         """A blocking function runs a loop of its own. Its coroutine's exit is the function's."""
@@ -374,6 +416,22 @@ class FunctionsTest(unittest.TestCase):
         self.admin.configure(Change.pause("a", "freeze"))
         self.assertRaisesRegex(distrilock.BusyError, "freeze", distrilock.once("a", per="day").run, repr)
 
+    def test_work_that_sees_a_stop_on_another_lock_leaves_the_job_due(self) -> None:
+        """It never looks at its own lock, but may have ended early all the same."""
+        job = distrilock.once("a", for_key="v1", success=True)
+        other = distrilock.lock("b")
+
+        def work(held: distrilock.Held) -> None:
+            self.daemon.process.terminate()
+            held._grant.reported.wait(TIMEOUT)
+            other.wait_lost(TIMEOUT)
+
+        self.assertRaises(distrilock.RevokedError, job.run, work)
+        self.assertRaises(distrilock.RevokedError, other.release)
+        self.daemon.process.wait(TIMEOUT)
+        self.addCleanup(Daemon("--tcp", self.server, directory=self.daemon.directory).stop)
+        self.assertTrue(job.run(repr))
+
     def test_a_leader_outlasts_its_daemon(self) -> None:
         """The daemon is stopped and started. The function runs again, and its result ends the call."""
         terms: List[distrilock.Held] = []
@@ -406,6 +464,37 @@ class FunctionsTest(unittest.TestCase):
             until.set()
             self.assertIsNone(leading.result(TIMEOUT))
             eventually("it has left", lambda: not self.admin.peek("a").get("waiters"))
+
+    def test_a_leader_without_a_daemon_can_be_ended(self) -> None:
+        """The end comes with the report of its first attempt."""
+        until = threading.Event()
+        with mock.patch.object(logging.getLogger("distrilock"), "warning", lambda *_, **__: until.set()):
+            self.assertIsNone(distrilock.lead("a", self.fail, until=until, server=f"{self.server}-vacant"))
+
+    def test_an_async_leader_that_waits_can_be_cancelled(self) -> None:
+        async def main() -> None:
+            leading: asyncio.Future[object] = asyncio.ensure_future(aio.lead("a", self.fail))
+            await asyncio.to_thread(eventually, "it waits", lambda: self.admin.peek("a").get("waiters"))
+            leading.cancel()
+            await asyncio.wait([leading], timeout=TIMEOUT)
+            self.assertTrue(leading.cancelled())
+
+        held = self.admin.lock("a")
+        asyncio.run(main())
+        held.release()
+
+    def test_work_cannot_swallow_the_cancellation_of_its_leader(self) -> None:
+        async def main() -> None:
+            async def work(_: aio.Held) -> None:
+                leading.cancel()
+                with suppress(asyncio.CancelledError):
+                    await asyncio.sleep(TIMEOUT)
+
+            leading = asyncio.ensure_future(aio.lead("a", work))
+            await asyncio.wait([leading], timeout=TIMEOUT)
+            self.assertTrue(leading.cancelled())
+
+        asyncio.run(main())
 
     def test_a_leader_that_was_ended_does_not_begin(self) -> None:
         """The lock is granted right after that, and is released again."""

@@ -11,13 +11,13 @@ import threading
 import unittest
 import warnings
 from concurrent.futures import ThreadPoolExecutor
-from typing import Iterator
+from typing import Any, Iterator, List, Tuple
 from unittest import mock
 
 from support import CLIENT, TIMEOUT, Daemon, eventually, program
 
 import distrilock
-from distrilock import Client, DeadlockError, _job, _nesting, aio
+from distrilock import Client, DeadlockError, Wanted, _job, _nesting, aio
 
 
 class NestingTest(unittest.TestCase):
@@ -114,7 +114,10 @@ class NestingTest(unittest.TestCase):
             ended = self.run_python(
                 "import signal; distrilock._nesting.WARN_AFTER = 0.01\n"
                 f"held = distrilock.lock('p', {options})\n"
-                "signal.signal(signal.SIGALRM, lambda *_: held.release()); signal.setitimer(signal.ITIMER_REAL, 0.3)\n"
+                "signal.signal(signal.SIGALRM, lambda *_: held.release())\n"
+                "detect = distrilock._nesting.detect_deadlock\n"
+                "def then_signal(*all): yield from detect(*all); signal.setitimer(signal.ITIMER_REAL, 0.1)\n"
+                "distrilock._nesting.detect_deadlock = then_signal\n"
                 f"distrilock.lock('p', {options}).release()"
             )
             self.assertEqual((ended.stderr, ended.returncode), ("", 0))
@@ -122,8 +125,10 @@ class NestingTest(unittest.TestCase):
     def test_a_thread_that_threading_does_not_know_releases_it(self) -> None:
         """It is started through `_thread`, as C libraries start theirs."""
         ended = self.run_python(
-            "import _thread, threading, time; held, runs = distrilock.lock('u'), threading.Event()\n"
-            "_thread.start_new_thread(lambda: (runs.set(), time.sleep(0.3), held.release()), ()); runs.wait()\n"
+            "import _thread, threading; held, runs = distrilock.lock('u'), threading.Event()\n"
+            "warned = threading.Event(); distrilock._nesting.WARN_AFTER = 0.01\n"
+            "distrilock._nesting._warn_of_wait = lambda _: warned.set()\n"
+            "_thread.start_new_thread(lambda: (runs.set(), warned.wait(), held.release()), ()); runs.wait()\n"
             "distrilock.lock('u').release()"
         )
         self.assertEqual(ended.returncode, 0, ended.stderr)
@@ -162,6 +167,26 @@ class NestingTest(unittest.TestCase):
             asyncio.run(main())
         self.assertEqual([each for each in caught if each.category is RuntimeWarning], [])
 
+    def test_tasks_of_the_only_thread_wait_for_each_other(self) -> None:
+        """Unlike asyncio.run(), this loop sets no signal handler that might release the lock."""
+        ended = self.run_python(
+            "import asyncio; from distrilock import aio, _nesting\n"
+            "loop, detect = asyncio.new_event_loop(), _nesting.detect_deadlock\n"
+            "held = loop.run_until_complete(aio.lock('aa'))\n"
+            "def then_release(*all): yield from detect(*all); loop.create_task(held.release())\n"
+            "_nesting.detect_deadlock = then_release\n"
+            "loop.run_until_complete(loop.run_until_complete(aio.lock('aa')).release())"
+        )
+        self.assertEqual(ended.returncode, 0, ended.stderr)
+
+    def test_no_other_thread_releases_it_while_the_program_ends(self) -> None:
+        """Python has stopped the other threads for good by then."""
+        with ThreadPoolExecutor(1) as thread:
+            held = thread.submit(distrilock.lock, "bb").result(TIMEOUT)
+        with mock.patch.object(_nesting, "sys", mock.Mock(is_finalizing=lambda: True, modules=sys.modules)):
+            self.assertRaisesRegex(DeadlockError, "this program ends", distrilock.lock, "bb")
+        held.release()
+
     def test_others_are_queued_in_between(self) -> None:
         """A thread asks for the lock of its own block while another thread waits for it."""
         with ThreadPoolExecutor() as threads, Client() as client, distrilock.lock("t"):
@@ -197,6 +222,29 @@ class NestingTest(unittest.TestCase):
             with distrilock.lock("d", slots=3):
                 pass
 
+    def test_a_wait_for_others_inside_a_block_is_not_refused(self) -> None:
+        """The block has the same name, but the call lacks only what another thread holds."""
+        elsewhere = Daemon()
+        self.addCleanup(elsewhere.stop)
+
+        server = self.daemon.server
+        cases: List[Tuple[Wanted, List[Wanted], str]] = [
+            (Wanted("x", shared=True), [Wanted("x", shared=True), Wanted("y")], server),
+            (Wanted("z", slots=2), [Wanted("z", slots=2)], server),
+            (Wanted("x"), [Wanted("x")], elsewhere.server),
+        ]
+        detect = _nesting.detect_deadlock
+
+        def then_release(*arguments: Any) -> _nesting.Steps:
+            yield from detect(*arguments)
+            threads.submit(rivals.release)
+
+        with ThreadPoolExecutor(1) as threads, mock.patch.object(_nesting, "detect_deadlock", then_release):
+            for own, wanted, where in cases:
+                rivals = threads.submit(distrilock.lock, wanted[-1], server=where, wait=TIMEOUT).result()
+                with distrilock.lock(own, wait=TIMEOUT):
+                    distrilock.lock(*wanted, server=where).release()
+
     def test_another_thread_releases_it(self) -> None:
         """The thread that waits holds the lock, and another one releases it: that is no deadlock,
         but worth a warning if it takes long."""
@@ -222,11 +270,12 @@ class NestingTest(unittest.TestCase):
             with distrilock.lock("g"):
                 yield
 
-        with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other, Client() as client:
+        soon, warning = mock.patch.object(_nesting, "WARN_AFTER", 0.01), mock.patch.object(_nesting, "_warn_of_wait")
+        with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other, soon, warning as warn:
             request = hold()
             one.submit(next, request).result()
             waits = one.submit(distrilock.lock, "g")
-            eventually("it waits", lambda: client.peek("g")["waiters"] == 1)
+            eventually("it has looked for a deadlock", lambda: warn.called or waits.done())
             other.submit(next, request, None).result()
             waits.result(TIMEOUT).release()
 
