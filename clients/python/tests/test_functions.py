@@ -7,6 +7,7 @@ import inspect
 import logging
 import os
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -368,6 +369,143 @@ class FunctionsTest(unittest.TestCase):
         for run in runs:
             with self.subTest(run.__name__):
                 self.assertEqual([counts(run, interrupted), counts(run, whole)], [False, True])
+
+    def counts_in_a_loop(self, key: str, prepare: Callable[[Any], object], end: Callable[[Any], object]) -> bool:
+        """Whether a run counts whose loop is left by an exit with 0."""
+        loop = asyncio.new_event_loop()
+
+        def work(_: object) -> None:
+            prepare(loop)
+            try:
+                loop.run_forever()
+            finally:
+                end(loop)
+
+        job = distrilock.once("a", for_key=key, success=True)
+        with closing(loop):
+            self.assertRaises(SystemExit, job.run, work)
+        return not job.run(repr)
+
+    def test_an_exit_from_another_callback_of_a_loop_is_a_success(self) -> None:
+        """The loop has a signal handler too, which is not called, and is gone once it is closed."""
+
+        class Ends(asyncio.Protocol):
+            def connection_lost(self, error: object) -> None:
+                sys.exit(0)
+
+        def when_done(loop: Any) -> None:
+            loop.create_task(asyncio.sleep(0)).add_done_callback(lambda _: sys.exit(0))
+
+        def by_a_timer(loop: Any) -> None:
+            loop.call_later(0, sys.exit)
+
+        def by_a_protocol(loop: Any) -> None:
+            near, far = socket.socketpair()
+            self.addCleanup(far.close)
+            transport, _ = loop.run_until_complete(loop.connect_accepted_socket(asyncio.Protocol, near))
+            transport.set_protocol(Ends())
+            transport.close()
+
+        def with_handler(prepare: Callable[[Any], None], loop: Any) -> None:
+            loop.add_signal_handler(signal.SIGUSR1, sys.exit)
+            prepare(loop)
+
+        for prepare in when_done, by_a_timer, by_a_protocol:
+            for index, end in enumerate([id, lambda loop: loop.close()]):
+                with self.subTest(prepare.__name__, end=index):
+                    key = f"{prepare.__name__}{index}"
+                    self.assertTrue(self.counts_in_a_loop(key, partial(with_handler, prepare), end))
+        # The test runner may have handlers.
+        with mock.patch.object(signal, "getsignal", lambda _: None):
+            self.assertTrue(self.counts_in_a_loop("soon", lambda loop: loop.call_soon(sys.exit), id))
+
+    def test_an_exit_that_a_loops_handler_may_have_caused_is_no_success(self) -> None:
+        """The handler stays, removes itself, or cancels the task whose callback exits."""
+
+        def stays(loop: Any) -> None:
+            sys.exit(0)
+
+        def removes_itself(loop: Any) -> None:
+            loop.remove_signal_handler(signal.SIGUSR1)
+            sys.exit(0)
+
+        def cancels(loop: Any) -> None:
+            work = loop.create_future()
+            work.add_done_callback(lambda _: sys.exit(0))
+            work.cancel()
+
+        def interrupt(handler: Any, loop: Any) -> None:
+            loop.add_signal_handler(signal.SIGUSR1, handler, loop)
+            signal.raise_signal(signal.SIGUSR1)
+
+        for handler in stays, removes_itself, cancels:
+            with self.subTest(handler.__name__):
+                self.assertFalse(self.counts_in_a_loop(handler.__name__, partial(interrupt, handler), id))
+
+    def test_a_handler_that_is_set_only_during_the_work_is_found(self) -> None:
+        """It deletes its arguments, and the work restores its predecessor."""
+
+        def by_any_names(first: object, second: object) -> None:
+            del first, second
+            sys.exit(0)
+
+        def by_rest(*arguments: object) -> None:
+            del arguments
+            sys.exit(0)
+
+        def by_usual_names(signum: object, frame: object) -> None:
+            del signum, frame
+            sys.exit(0)
+
+        def interrupted(handler: Any, work: Callable[[], None]) -> None:
+            previous = signal.signal(signal.SIGUSR1, handler)
+            try:
+                work()
+            finally:
+                signal.signal(signal.SIGUSR1, previous)
+
+        def in_a_known_call() -> None:
+            signal.raise_signal(signal.SIGUSR1)
+
+        def in_an_unknown_call() -> None:
+            vars(signal)["raise_signal"](signal.SIGUSR1)
+
+        self.assertEqual(self.counts("v1", partial(interrupted, by_any_names, in_a_known_call)), [False] * 4)
+        self.assertEqual(self.counts("v2", partial(interrupted, by_rest, in_a_known_call)), [False] * 4)
+        self.assertEqual(self.counts("v3", partial(interrupted, by_usual_names, in_an_unknown_call)), [False] * 4)
+
+    def test_a_function_that_only_deletes_its_arguments_is_no_handler(self) -> None:
+        class Commands:
+            def finish(self, options: object, database: object) -> None:
+                del options, database
+                sys.exit(0)
+
+            def stop(self, signum: object, frame: object) -> None:
+                del signum, frame
+                sys.exit(0)
+
+            def __setitem__(self, key: object, value: object) -> None:
+                del key, value
+                sys.exit(0)
+
+            def steps(self, options: object, database: object) -> Any:
+                del options, database
+                yield sys.exit(0)
+
+        commands, name = Commands(), "finish"
+
+        def by_an_operator() -> None:
+            commands[1] = 2
+
+        works: List[Callable[[], object]] = [
+            lambda: commands.stop(1, 2),
+            lambda: getattr(commands, name)(1, 2),
+            lambda: next(commands.steps(1, 2)),
+            by_an_operator,
+        ]
+        for index, work in enumerate(works):
+            with self.subTest(index):
+                self.assertEqual(self.counts(f"v{index}", work), [True] * 4)
 
     def test_a_signal_between_two_last_steps_loses_none(self) -> None:
         """The handler raises just after a request has been sent, before anybody waits for it."""
