@@ -17,7 +17,7 @@ from . import _io_thread, _keywords, _nesting, _stops, _threads, _usage
 from ._pages import Pages
 from ._params import AcquireParams, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld, is_held_by_thread
-from ._blocks import Begin, End
+from ._blocks import End
 from ._call import Call
 from ._connect import Attempt, Opened, Servers
 from ._errors import LimitError, LostError, UnknownOpError
@@ -82,8 +82,6 @@ class Held(ReleasedByBlock, BaseHeld):
 
     #: Acquires the same locks, if they came from `distrilock.lock`.
     _again: Optional[Callable[[], Held]] = None
-
-    __aenter__ = _usage.NotAsync()
 
     def __call__(self, function: Function) -> Function:
         """Makes `@distrilock.lock(...)` a decorator like `@distrilock.locked(...)`. Prefer that
@@ -151,9 +149,7 @@ class Held(ReleasedByBlock, BaseHeld):
                 self._connection.result(future)
 
     def __enter__(self) -> Held:
-        thread = threading.get_ident()
-        if self._begin_block(thread, is_task=False) is Begin.OUTERMOST:
-            self._block_thread = thread
+        self._begin_block(threading.get_ident(), is_task=False)
         try:
             self.check()
         except LostError as lost:
@@ -165,8 +161,11 @@ class Held(ReleasedByBlock, BaseHeld):
     def __exit__(
         self, kind: Optional[Type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
-        if self._end_block(error, is_task=False) is End.LAST:
+        end = self._blocks.end(threading.get_ident())
+        if end is End.LAST:
             super().__exit__(kind, error, trace)
+        else:
+            self._check_end(end, error, is_task=False)
 
 
 class Client(BaseClient):

@@ -20,9 +20,9 @@ import time
 import weakref
 from concurrent.futures import CancelledError
 from contextlib import suppress
-from typing import Any, Callable, Dict, List, Mapping, NamedTuple, Optional, Sequence, Tuple, Type, Union
+from typing import Any, Callable, Dict, List, Mapping, NamedTuple, Optional, Sequence, Tuple, Type, TypeVar, Union
 
-from . import _certificates, _host_names, _job
+from . import _certificates, _forks, _host_names, _job, _poller
 from ._config import Address, Config, token_of_environment, token_of_file, unquoted, warn_if_closed, warn_if_damaged
 from ._errors import ConnectError, DeniedError, DistrilockError, SettingError, excerpt, refused, printable
 from ._session import FRAME_BYTES_MAX, PendingAcquire, decode, encode
@@ -54,6 +54,7 @@ _HOST_AND_PORT = re.compile(
 #: Every socket of this package, from its first moment. A fork closes its copies.
 streams: "weakref.WeakSet[socket.socket]" = weakref.WeakSet()
 
+T = TypeVar("T")
 Servers = Union[None, str, Sequence[str]]
 Path = Union[str, "os.PathLike[str]"]
 
@@ -328,6 +329,11 @@ class Attempt:
         self.was_shortened |= share < usual
         return min(usual, round(share, 2))
 
+    def new_socket(self, family: int, kind: int = socket.SOCK_STREAM, protocol: int = 0) -> socket.socket:
+        """Makes a socket and notes it, with no fork in between."""
+        with _forks.held_off():
+            return self.uses(socket.socket(family, kind, protocol))
+
     def uses(self, stream: socket.socket) -> socket.socket:
         """Notes the socket. Raises CancelledError if the attempt was given up."""
         streams.add(stream)
@@ -405,20 +411,43 @@ def _open(server: Server, credentials: Credentials, within: float, attempt: Atte
     if server.transport in ("ws", "wss"):
         raise ConnectError(f"this client does not speak WebSocket; {FORMS}")
     if server.transport == "unix":
-        return _connected(attempt.uses(socket.socket(socket.AF_UNIX)), server.host, within)
+        return _connected(attempt.new_socket(socket.AF_UNIX), server.host, within)
     until = time.monotonic() + within
     stream = _open_tcp(server, within, attempt)
     try:
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if server.transport == "tls":
             host = server.host.partition("%")[0]
-            stream = credentials.context().wrap_socket(stream, server_hostname=host, do_handshake_on_connect=False)
-            attempt.uses(stream).settimeout(max(until - time.monotonic(), ANSWER_MIN))
-            stream.do_handshake()
+            with _forks.held_off():
+                stream = credentials.context().wrap_socket(stream, server_hostname=host, do_handshake_on_connect=False)
+                attempt.uses(stream)
+            _call_openssl(stream, stream.do_handshake, max(until - time.monotonic(), ANSWER_MIN))
     except BaseException:
         stream.close()
         raise
     return stream
+
+
+def _call_openssl(stream: ssl.SSLSocket, call: Callable[[], T], within: float) -> T:
+    """Makes a call that may wait for the server. A fork waits for OpenSSL, but not for the server."""
+    until = time.monotonic() + within
+    poller = _poller.for_reading(stream.fileno())
+    stream.setblocking(False)
+    try:
+        while True:
+            try:
+                with _forks.held_off():
+                    return call()
+            except ssl.SSLWantReadError:
+                poller.register(stream.fileno(), _poller.READ)
+            except ssl.SSLWantWriteError:
+                poller.register(stream.fileno(), _poller.WRITE)
+            left = until - time.monotonic()
+            if left <= 0:
+                raise socket.timeout()
+            poller.poll(left * 1000)
+    finally:
+        stream.settimeout(within)
 
 
 def _open_tcp(server: Server, within: float, attempt: Attempt) -> socket.socket:
@@ -427,10 +456,11 @@ def _open_tcp(server: Server, within: float, attempt: Attempt) -> socket.socket:
     failure = OSError("the host has no address")
     # As text, the name would need a codec, which cannot be loaded any more when Python ends.
     host = server.host.encode() if server.host.isascii() else server.host
-    found = socket.getaddrinfo(host, server.port, type=socket.SOCK_STREAM)
+    with _forks.held_off():
+        found = socket.getaddrinfo(host, server.port, type=socket.SOCK_STREAM)
     for family, kind, protocol, _, address in found:
         try:
-            return _connected(attempt.uses(socket.socket(family, kind, protocol)), address, within / len(found))
+            return _connected(attempt.new_socket(family, kind, protocol), address, within / len(found))
         except OSError as error:
             failure = error
     raise failure
@@ -480,13 +510,20 @@ class _Replies:
             if ident > 1 and reply["event"] == "revoke":  # No other one concerns a session without locks.
                 self.events = line + b"\n"
 
+    def _receive(self, within: float) -> bytes:
+        stream = self._stream
+        # In TLS 1.3, the last messages of the handshake come before the first reply.
+        if isinstance(stream, ssl.SSLSocket):
+            return _call_openssl(stream, lambda: stream.recv(FRAME_BYTES_MAX), within)
+        stream.settimeout(within)
+        return stream.recv(FRAME_BYTES_MAX)
+
     def _line(self) -> bytes:
         while b"\n" not in self.rest:
             left = self._until - time.monotonic()
             if left <= 0:
                 raise socket.timeout()
-            self._stream.settimeout(left)
-            more = self._stream.recv(FRAME_BYTES_MAX)
+            more = self._receive(left)
             self.rest += more
             if not more:
                 raise ConnectError("the connection ended before the first reply")

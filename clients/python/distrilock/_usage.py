@@ -9,7 +9,7 @@ import warnings
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from types import FunctionType, MethodType
-from typing import AsyncIterator, Iterator, List, NoReturn, Optional, Set, Type, TypeVar
+from typing import AsyncIterator, Iterator, List, Optional, Set, Type, TypeVar
 
 from . import _io_thread
 
@@ -120,20 +120,6 @@ def finished(result: R) -> R:
     if inspect.isgenerator(result) or inspect.isasyncgen(result) or isinstance(result, _GENERATOR_MANAGERS):
         raise TypeError("a generator would run only after the release; it needs a lock inside it")
     return result
-
-
-class NotAsyncError(TypeError, AttributeError):
-    """For a missing `__aenter__`, Python raises TypeError since 3.11, and AttributeError before."""
-
-
-class NotAsync:
-    """An `__aenter__` that explains the mistake when `async with` looks it up. Unlike a method, it
-    does not mislead code that chooses between `with` and `async with` by `hasattr`."""
-
-    def __get__(self, held: object, kind: object = None) -> NoReturn:
-        # The traceback must not keep the lock alive.
-        del held
-        raise NotAsyncError("this lock blocks, and does not support `async with`: use distrilock.aio.lock() instead")
 
 
 class Unused:

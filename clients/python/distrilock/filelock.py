@@ -230,7 +230,10 @@ class Proxy:
     def __enter__(self) -> BaseFileLock:
         held = self._held
         if held and held._released:
-            raise LostError(f"{self.lock.lock_file} was released; call acquire() again for each `with` block")
+            # The program may have acquired it again since.
+            held = self.lock._state.held
+            if held is None:
+                raise LostError(f"{self.lock.lock_file} was released; call acquire() again for each `with` block")
         if held:
             try:
                 held.check()

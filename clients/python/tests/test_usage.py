@@ -68,14 +68,7 @@ MISTAKES: List[Tuple[str, str]] = [
     ("lock(pool='rig')", r"^TypeError.*pool.*; use distrilock.Pool"),
     ("aio.lock(pool='rig')", r"^TypeError.*pool.*; use distrilock.Pool"),
     ("Client(pool='rig')", "^TypeError.*'pool'; its options"),
-    (
-        (
-            "async def main():\n with lock('a') as held:\n"
-            "  try:\n   async with held: pass\n"
-            "  except TypeError as error: assert isinstance(error, AttributeError); raise"
-        ),
-        "NotAsyncError.*use distrilock.aio.lock",
-    ),
+    ("with lock('a') as held: [getattr(each, name) for each in (held, type(held)) for name in dir(each)]", "^$"),
     (
         (
             "from contextlib import AbstractAsyncContextManager as Manager\n"
