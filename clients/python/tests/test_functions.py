@@ -492,14 +492,15 @@ class FunctionsTest(unittest.TestCase):
                 del options, database
                 yield sys.exit(0)
 
-        commands, name = Commands(), "finish"
+        commands = Commands()
+        table: Any = {"finish": commands.finish}
 
         def by_an_operator() -> None:
             commands[1] = 2
 
         works: List[Callable[[], object]] = [
             lambda: commands.stop(1, 2),
-            lambda: getattr(commands, name)(1, 2),
+            lambda: table.get("finish")(1, 2),
             lambda: next(commands.steps(1, 2)),
             by_an_operator,
         ]
