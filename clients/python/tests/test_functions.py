@@ -28,6 +28,11 @@ import distrilock
 from distrilock import Change, aio
 
 
+def in_an_unknown_call() -> None:
+    """Gets SIGUSR1 where the bytecode does not show that the handler has interrupted a call."""
+    partial(signal.raise_signal, signal.SIGUSR1)()
+
+
 class FunctionsTest(unittest.TestCase):
     def setUp(self) -> None:
         folder = tempfile.TemporaryDirectory()
@@ -241,7 +246,7 @@ class FunctionsTest(unittest.TestCase):
 
         def interrupted(handler: Any) -> None:
             signal.signal(signal.SIGUSR1, handler)
-            signal.raise_signal(signal.SIGUSR1)
+            in_an_unknown_call()
 
         def cleans_up() -> None:
             try:
@@ -290,7 +295,7 @@ class FunctionsTest(unittest.TestCase):
         for index, handler in enumerate(handlers):
             job = distrilock.once("a", for_key=f"v{index}", success=True)
             signal.signal(signal.SIGUSR1, handler)
-            self.assertRaises(SystemExit, job.run, lambda _: signal.raise_signal(signal.SIGUSR1))
+            self.assertRaises(SystemExit, job.run, lambda _: in_an_unknown_call())
             self.assertTrue(job.run(repr))
 
     def test_a_job_that_runs_after_a_handlers_exit_may_succeed(self) -> None:
@@ -466,9 +471,6 @@ class FunctionsTest(unittest.TestCase):
 
         def in_a_known_call() -> None:
             signal.raise_signal(signal.SIGUSR1)
-
-        def in_an_unknown_call() -> None:
-            vars(signal)["raise_signal"](signal.SIGUSR1)
 
         self.assertEqual(self.counts("v1", partial(interrupted, by_any_names, in_a_known_call)), [False] * 4)
         self.assertEqual(self.counts("v2", partial(interrupted, by_rest, in_a_known_call)), [False] * 4)
