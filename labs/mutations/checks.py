@@ -33,7 +33,7 @@ class Check:
     reaches: set[int] = field(default_factory=set)
 
     def run(self, variables: dict[str, str], seconds_max: float) -> Failure | None:
-        """Runs it, and ends all that it leaves behind in its process group."""
+        """Runs it, and ends all that it leaves behind."""
         # A pipe would stay open for as long as any process that the test has started.
         with (
             tempfile.TemporaryFile("w+", errors="replace") as output,
@@ -54,6 +54,7 @@ class Check:
                 ending = f"it ended with status {status}"
             except subprocess.TimeoutExpired:
                 ending = f"it had not ended after {seconds_max:.0f} s"
+                kill_marked(process.pid)
             finally:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
@@ -87,6 +88,15 @@ class Check:
         if self.run({"MUTATION": str(number)}, seconds_max) is None:
             return Intermittent(failure, "failed only once in two runs")
         return Kill(failure)
+
+
+def kill_marked(test_pid: int) -> None:
+    """Kills the commands of a test that has hung. They leave its group, but keep the mark of its `Tree`."""
+    mark = f"\0DISTRILOCK_TEST_MARK={test_pid}-".encode()
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            if mark in b"\0" + (process / "environ").read_bytes():
+                os.kill(int(process.name), signal.SIGKILL)
 
 
 def simulation(tree: Path, target: Path) -> list[Check]:
