@@ -1,9 +1,9 @@
 //! `distrilock run` in `distrilock run`, where the inner one asks for what the outer one has.
 
-use std::{fs, thread};
+use std::{fs, process, thread};
 
 use distrilock_testing::queue::{enqueue, granted};
-use distrilock_testing::{DISTRILOCK, Daemon, Running, V1, command, ended, eventually};
+use distrilock_testing::{DISTRILOCK, Daemon, Running, V1, command, ended, eventually, play};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
@@ -340,6 +340,22 @@ fn inner_runs_pass_a_writer() {
     }
 }
 
+/// An inner reader passes a writer although the outer one is of an earlier release, which passes no
+/// key on. With the key, even a try does, behind another run.
+#[test]
+fn a_reader_passes_a_writer_whatever_is_in_between() {
+    for inner in ["env -u DISTRILOCK_JOB distrilock run", "distrilock run y distrilock run -n"] {
+        let place = Place::new("sh");
+        let job = format!("echo holds; until [ -e go ]; do sleep 0.02; done; {inner} -s x echo ran");
+        let mut script = place.start(&format!("distrilock run -s x sh -c '{job}'"));
+        script.says("holds");
+        let mut writer = enqueue(place.competitor(), "x", json!({}));
+        place.create("go");
+        assert_eq!(script.end().out, "holds\nran\n", "{inner}");
+        granted(&mut writer);
+    }
+}
+
 /// `--reenter` runs CMD under the outer lock, which CMD can verify; without an outer run, or if
 /// that has another lock, it takes the lock as usual.
 #[test]
@@ -485,4 +501,61 @@ fn a_detached_run_without_environment_waits() {
     let running = Running::start(command(&daemon.tcp(), &["run", "-o", "x", "--", "sh", "-c", script, DISTRILOCK]));
     running.says("later\nlater");
     assert_eq!(running.out(), "65\nlater\nlater\n");
+}
+
+/// The outer run has been kicked and goes on. The daemon still lists it as the holder.
+#[test]
+fn a_lost_lock_is_not_reentered() {
+    let place = Place::new("sh");
+    let job = "until [ -e lost ]; do sleep 0.02; done; distrilock run -n --reenter x echo ran; echo status $?";
+    let script = place.start(&format!("distrilock run --on-lost warn x sh -c 'echo holds; {job}'"));
+    script.says("holds");
+    let _kick = place.kick();
+    eventually("it is told", || script.err().contains("the command keeps running"));
+    place.create("lost");
+    script.says("status");
+    assert_eq!(script.out(), "holds\nstatus 1\n");
+}
+
+/// A daemon without the op `job` shows the outer run only once, as one with `-o` that is ending.
+#[test]
+fn an_outer_run_that_is_seen_only_once_causes_no_refusal() {
+    let (server, _daemon) = play(|mut peer| {
+        peer.welcome("local");
+        let (mut acquire, mut peeks) = (None, 0);
+        while let Some(request) = peer.request() {
+            match request["op"].as_str() {
+                Some("acquire") => acquire = Some(request),
+                Some("peek") if request["all"] == true => {
+                    peeks += 1;
+                    let holders =
+                        if peeks == 1 { json!([{"session": "s-9", "pid": process::id()}]) } else { json!([]) };
+                    peer.yes(&request, &json!({"lock": "x", "locked": true, "holders": holders}));
+                    if peeks > 2
+                        && let Some(acquire) = acquire.take()
+                    {
+                        peer.yes(&acquire, &json!({"lock": "x"}));
+                    }
+                }
+                Some("ping" | "release" | "bye") => peer.yes(&request, &json!({})),
+                _ => peer.no(&request, &json!({"error": "unknown_op", "message": "no such op"})),
+            }
+        }
+    });
+    let mut inner = command(&server.to_string(), &["run", "x", "echo", "ran"]);
+    inner.envs([("DISTRILOCK_HELD", "1"), ("DISTRILOCK_LOCK", "x"), ("DISTRILOCK_SESSION", "s-9")]);
+    let run = ended(inner);
+    assert_eq!((run.code(), run.out.as_str()), (0, "ran\n"), "{}", run.err);
+}
+
+/// timeout(1) ends a step's wait for the lock of its script, so the step is not refused.
+#[test]
+fn a_step_under_a_timer_waits_for_its_script() {
+    let place = Place::new("sh");
+    let step = "distrilock lock --until-exit x || exit; timeout 1000 distrilock run x true; echo status $?";
+    let script = place.start(step);
+    place.has_waiters(1);
+    // This refusal takes as long as one of the waiting step would.
+    assert_eq!(place.run("distrilock lock --until-exit y; distrilock run y true; exit").code(), 65);
+    assert_eq!(script.out(), "", "{}", script.err());
 }

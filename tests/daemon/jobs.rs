@@ -4,7 +4,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use distrilock_testing::queue::{enqueue, granted};
-use distrilock_testing::{Daemon, Manager, V1, eventually};
+use distrilock_testing::{Daemon, Manager, V1, command, ended, eventually};
 use serde_json::{Value, json};
 
 /// A session that takes what `acquire` says and encloses others, and its key.
@@ -133,6 +133,44 @@ fn a_hold_that_ended_at_another_daemon_passes_no_pause() {
     let acquire = json!({"op": "acquire", "lock": "db", "mode": "shared", "wait_ms": 1500});
     let reply = inner(&other.tcp(), &[&key]).request(acquire);
     assert_eq!((&reply["error"], &reply["paused"]), (&json!("timeout"), &json!(true)), "{reply}");
+}
+
+/// A pause lets a job finish, so its inner sessions can still share its lock.
+#[test]
+fn an_inner_request_passes_a_pause_of_its_jobs_lock() {
+    let [daemon, _] = with_pools(&["rigs"]);
+    let read = json!({"op": "acquire", "lock": "db", "mode": "shared"});
+    let (_outer, key) = outer(&daemon.tcp(), read.clone());
+    V1::connect(&daemon.tcp()).configure(&json!([{"do": "pause", "name": "db", "reason": "freeze"}]));
+    assert_eq!(V1::connect(&daemon.tcp()).request(read.clone())["paused"], true);
+    assert_eq!(inner(&daemon.tcp(), &[&key]).request(read)["ok"], true);
+    let both = json!({"locks": ["a-tape", {"lock": "db", "mode": "shared"}]});
+    granted(&mut ask(inner(&daemon.tcp(), &[&key]), both));
+}
+
+/// The refusal comes before the request queues, so even the shortest wait gets it.
+#[test]
+fn a_short_wait_for_the_own_job_is_refused_too() {
+    let daemon = Daemon::start();
+    let (_outer, key) = outer(&daemon.tcp(), json!({"lock": "x"}));
+    let mut session = inner(&daemon.tcp(), &[&key]);
+    session.send(&json!({"op": "acquire", "lock": "x", "wait_ms": 1}));
+    deadlock(&mut session);
+}
+
+/// A job that has been kicked releases its lock whatever its inner sessions do, so they may wait.
+#[test]
+fn a_kicked_job_is_waited_for() {
+    let folder = tempfile::tempdir().unwrap();
+    let socket = format!("unix:{}/socket", folder.path().display());
+    let daemon = Daemon::setup().tcp("127.0.0.1:0").tcp(&socket).start();
+    let (mut outer, key) = outer(&daemon.tcp(), json!({"lock": "x"}));
+    assert_eq!(ended(command(&socket, &["kick", "x", "--reason", "hangs", "--after", "1h"])).code(), 0);
+    assert_eq!(outer.receive()["event"], "revoke");
+    let mut waiter = ask(inner(&daemon.tcp(), &[&key]), json!({"lock": "x"}));
+    waiter.ping();
+    outer.send(&json!({"op": "bye"}));
+    granted(&mut waiter);
 }
 
 /// Siblings that want the same lock take turns.

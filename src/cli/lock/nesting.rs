@@ -250,3 +250,25 @@ fn is_enough(holder: &SessionInfo, options: &AcquireOptions) -> bool {
         (slots, _) => slots.is_some() && slots == holder.slots,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Each daemon numbers its own sessions, each host its processes, and a service can inherit the
+    /// variables of a run that does not wait for it.
+    #[test]
+    fn a_holder_is_the_outer_run_only_if_everything_fits() {
+        let run = OuterRun { names: vec!["x".into()], session: "s-1".into(), verifier: Verifier::Nobody };
+        let is_run = |name, session: &str, pid: u32| {
+            is_of(&run, &serde_json::from_value(json!({"session": session, "pid": pid})).unwrap(), name)
+        };
+        let above = std::process::id();
+        assert!(is_run("x", "s-1", above));
+        assert!(!is_run("y", "s-1", above));
+        assert!(!is_run("x", "s-2", above));
+        assert!(!is_run("x", "s-1", u32::MAX));
+    }
+}

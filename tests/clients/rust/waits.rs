@@ -116,7 +116,7 @@ fn the_lock_of_an_outer_run_is_refused() -> Outcome {
     Ok(())
 }
 
-/// The daemon's address, for the job of the test above.
+/// A daemon's address, for a test that has started itself again as the job of a run.
 const UNDER_A_RUN: &str = "TEST_UNDER_A_RUN";
 
 /// The job of the test above, which starts itself again as that job.
@@ -129,5 +129,29 @@ fn under_a_run(address: &str) -> Outcome {
         assert!(matches!(error, AcquireError::Deadlock { .. }) && error.to_string().contains("around"), "{error}");
     }
     println!("all refused");
+    Ok(())
+}
+
+/// A program under `run --replace=all` waits for the run's lock with a limit, and asks another
+/// daemon to replace its holder. It gets a timeout and a refusal, and the run goes on.
+#[test]
+fn a_program_does_not_replace_its_own_run() -> Outcome {
+    if let Ok(other) = env::var(UNDER_A_RUN) {
+        let client = blocking::Client::connect(&[server(&env::var("DISTRILOCK_SERVER")?)])?;
+        let limited = client.lock("x").wait_at_most(Duration::from_secs(50)).acquire();
+        assert!(matches!(limited, Err(AcquireError::Timeout { .. })));
+        let client = blocking::Client::connect(&[server(&other)])?;
+        let replacing = client.lock("x").replace(distrilock_client::Replace::All).wait().acquire();
+        assert!(matches!(replacing, Err(AcquireError::Deadlock { .. })));
+        println!("both refused");
+        return Ok(());
+    }
+    let daemon = Daemon::start();
+    let other = Daemon::setup().directory(daemon.directory()).start();
+    let mut run = command(&daemon.tcp(), &["run", "--replace=all", "x", "--"]);
+    run.arg(env::current_exe()?).env(UNDER_A_RUN, other.tcp());
+    run.args(["--exact", "rust::waits::a_program_does_not_replace_its_own_run", "--nocapture"]);
+    let run = ended(run);
+    assert!(run.code() == 0 && run.out.contains("both refused"), "{}{}", run.out, run.err);
     Ok(())
 }

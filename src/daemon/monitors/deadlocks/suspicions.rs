@@ -388,4 +388,39 @@ mod tests {
         assert_eq!(refused_at(9, |second| (second.min(1), 0)), None);
         assert_eq!(refused_at(9, |second| (second, second / 2)), None);
     }
+
+    /// When a wait for a lock of its own job is refused, if it is reviewed every 100 ms. The job is
+    /// at this daemon or another, whose board is read again every `read_every_ms`.
+    fn refused_within_job_at_ms(encloses: &str, is_remote: bool, read_every_ms: u64) -> Option<u64> {
+        let job = party("a", "a", 0);
+        let outer = json!({"session": 2, "holds": job["holds"], "job": {"identity": 0, "key": [7, encloses]}});
+        let inner = json!({"session": 3, "waits": job["waits"], "job": {"identity": 0, "within": [7]}});
+        let sessions = if is_remote { json!([inner]) } else { json!([outer, inner]) };
+        let own = serde_json::from_value(json!({"daemon": 1, "sessions": sessions})).unwrap();
+        let (mut suspicions, begun, access) = (Suspicions::default(), Instant::now(), Access::without_rules());
+        (0..600).map(|round| round * 100).find(|ms| {
+            let board = RemoteWaits { node: "db2".into(), written_ms: *ms, behind_ms: 0, waits: waits(5, &outer) };
+            let evidence = Evidence {
+                own: &own,
+                boards: &if is_remote { vec![board] } else { Vec::new() },
+                pools: &Pools::new(),
+                is_paused: &|_| false,
+                read: Some(begun + Duration::from_millis(ms - ms % read_every_ms)),
+                read_age_ms: 0,
+                now_ms: 10_000 + ms,
+                access: &access,
+                identity: &|_| Identity::default(),
+            };
+            !suspicions.review(&evidence).is_empty()
+        })
+    }
+
+    /// A job that may release its lock first gets time for that, and a board may be out of date.
+    #[test]
+    fn a_wait_for_the_own_job_is_refused_only_when_that_is_certain() {
+        assert_eq!(refused_within_job_at_ms("all", false, 100), Some(0));
+        assert_eq!(refused_within_job_at_ms("some", false, 100), Some(RELEASE_GRACE_MS));
+        assert_eq!(refused_within_job_at_ms("some", true, 100), Some(DEADLOCK_CONFIRM_MS));
+        assert_eq!(refused_within_job_at_ms("all", true, 9000), Some(9000));
+    }
 }
