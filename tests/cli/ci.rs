@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::process::{Command, Stdio};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use distrilock_testing::{
     DISTRILOCK, Daemon, Keyboard, Running, V1, command, ended, eventually, lacks_program, not_run,
@@ -141,8 +141,10 @@ fn a_job_whose_shell_ends_just_after_the_grant_never_starts() {
 fn gitlabs_shell_is_found_through_a_wrapper() {
     let daemon = Daemon::start();
     let script = "(export GITLAB_CI=true; timeout 1000 $D run --ci x -c \"$JOB\"; $D run --ci y echo ran; :); :";
+    let began = Instant::now();
     let job = Running::start(step(&daemon, script));
     job.says("ready");
+    assert!(began.elapsed() >= Duration::from_secs(3), "a cancel may take that long to show");
     job.signal(Signal::SIGKILL);
     assert_stops_in_peace(&daemon, &job, "TERM");
 }

@@ -176,6 +176,10 @@ fn names_and_lock_options_work_on_a_descriptor() {
              distrilock lock --fd 9 --json --pool rig | grep -c rig1; distrilock run -n --pool rig true; echo $?",
             "1\n1\n",
         ),
+        (
+            "exec 9>file; distrilock lock --fd 9 x; distrilock lock --fd 9 -s x; distrilock run -n -s x echo both",
+            "both\n",
+        ),
         // The script before this one has deleted the file.
         ("exec 9>gone; rm gone; distrilock lock --fd 9; distrilock run -n ./gone true; echo $?", "1\n"),
         ("f=$(printf 'a\\377'); exec 9>$f; distrilock lock --fd 9; distrilock run -n ./$f true; echo $?", "1\n"),
@@ -306,5 +310,42 @@ fn process_1_is_refused() {
     ] {
         let run = entry(script);
         assert_eq!((run.out.as_str(), run.err.as_str()), ("works\n", ""), "{script}");
+    }
+}
+
+/// SIGKILL for the script's process group misses a worker in another session, which keeps the lock.
+#[test]
+fn a_killed_process_group_leaves_the_lock_to_its_worker() {
+    let place = Place::new("sh");
+    let mut script = place.start("exec 9>file; distrilock lock --fd 9 x || exit; setsid sleep 1001 & wait");
+    script.tree.waits_for("sleep 1001");
+    killpg(script.pid(), Signal::SIGKILL).unwrap();
+    script.end();
+    assert_eq!(place.competitor().request(json!({"op": "acquire", "lock": "x", "wait_ms": 300}))["error"], "timeout");
+}
+
+/// Two lines wait for the same lock on one descriptor. The first grant serves both.
+#[test]
+fn two_lines_of_one_descriptor_do_not_wait_for_each_other() {
+    let place = Place::new("sh");
+    let mut competitor = place.competitor();
+    competitor.acquire("x");
+    let mut script = place.start("exec 9>file; distrilock lock --fd 9 x & distrilock lock --fd 9 x && wait $!");
+    place.has_waiters(2);
+    competitor.release("x");
+    assert_eq!(script.end().code(), 0, "{}", script.err());
+}
+
+/// The holder has inherited the script's descriptors, but keeps none that anybody waits for.
+#[test]
+fn the_holder_keeps_nothing_of_the_script() {
+    let place = Place::new("sh");
+    for script in [
+        "exec 9>file; distrilock lock --fd 9 x 2>&9; exec 9>&-; distrilock run -n x echo freed",
+        "exec 9>file; distrilock lock --fd 9 x 8>&1 | cat; echo freed",
+        "(exec 9>file; distrilock lock --fd 9 x; (exec >/dev/null 2>&1; until_exists go) &) 2>&1 | cat; touch go; freed",
+    ] {
+        let run = place.run(script);
+        assert_eq!((run.out.as_str(), run.err.as_str()), ("freed\n", ""), "{script}");
     }
 }

@@ -100,6 +100,24 @@ fn a_loss_spares_earlier_jobs_with_their_own_locks() {
     assert_eq!(["sleep 1001", "sleep 1002", "sleep 1003"].map(|work| script.tree.find(work)), [None; 3]);
 }
 
+/// The script adopts orphans, and so its holder. That must not kill itself before a later step.
+#[test]
+fn a_holder_that_the_work_has_adopted_stops_all_of_it() {
+    if let Some(why) = lacks_program("python3") {
+        return not_run(&why);
+    }
+    let place = Place::new("sh");
+    // The 36 is PR_SET_CHILD_SUBREAPER.
+    let adopts = "import ctypes, os, sys; ctypes.CDLL(None).prctl(36, 1, 0, 0, 0); os.execvp('sh', sys.argv[1:])";
+    let script = place.start(&format!(
+        "trap '' TERM; exec 9>file
+        exec python3 -c \"{adopts}\" sh -c 'distrilock lock --fd 9 --kill-after 0.1 x || exit; sleep 1001 & wait'"
+    ));
+    script.tree.waits_for("sleep 1001");
+    hand_to_next_job(&place);
+    assert_eq!(script.tree.find("sleep 1001"), None);
+}
+
 /// A trap starts a step without the descriptor, and ends before it. The next job waits for that
 /// step.
 #[test]
@@ -108,7 +126,7 @@ fn the_lock_lasts_for_what_a_clean_up_has_started() {
     fs::write(place.folder.path().join("step"), "until [ -e finish ]; do sleep 0.02; done").unwrap();
     let mut script = place.start(
         "exec 9>file; distrilock lock --fd 9 --kill-after 20 x || exit
-         trap 'sh step 9>&- & until_exists seen; exit' TERM
+         trap 'echo asked; until_exists signalled; sh step 9>&- & until_exists seen; exit' TERM
          sleep 1001 & wait",
     );
     script.tree.waits_for("sleep 1001");
@@ -117,11 +135,18 @@ fn the_lock_lasts_for_what_a_clean_up_has_started() {
         let status = fs::read_to_string(&status).expect("it lives");
         status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")).unwrap().trim().parse().unwrap()
     };
-    let _kick = place.kick();
-    script.tree.waits_for("sh step");
     // The holder sleeps between two searches.
-    let before = sleeps();
-    eventually("the holder has searched", || sleeps() > before + 20);
+    let await_searches = || {
+        let before = sleeps();
+        eventually("the holder has searched", || sleeps() > before + 20);
+    };
+    let _kick = place.kick();
+    script.says("asked");
+    // The search for SIGCONT would find a step that begins at once.
+    await_searches();
+    place.create("signalled");
+    script.tree.waits_for("sh step");
+    await_searches();
     place.create("seen");
     script.end();
     let mut competitor = place.competitor();

@@ -2,8 +2,10 @@
 //! SIGKILL has taken effect.
 
 use std::process::Command;
+use std::sync::mpsc;
 
-use distrilock_testing::{eventually, lacks_namespace, lacks_program, not_run};
+use distrilock_testing::{eventually, lacks_namespace, lacks_program, not_run, play};
+use nix::sys::signal::{Signal, kill};
 use serde_json::json;
 
 use crate::script_place::Place;
@@ -61,6 +63,55 @@ fn a_process_that_outlasts_sigkill_keeps_the_lock_and_its_run() {
         script.tree.goes();
         assert_eq!(script.out().contains("returned 74"), holder.contains("returned"), "{}", script.out());
     }
+}
+
+/// A replaced job outlasts SIGKILL. Its holder says so, or the daemon would grant the lock anyway.
+#[test]
+fn a_holder_asks_for_time_while_a_killed_process_stays() {
+    if let Some(why) = lacks_program("python3") {
+        return not_run(&why);
+    }
+    for holder in
+        ["distrilock run --kill-after 0.1 x sh job", "exec 9>file; distrilock lock --fd 9 --kill-after 0.1 x && sh job"]
+    {
+        let place = Place::new("sh");
+        let (replace, is_replaced) = mpsc::channel();
+        let (server, daemon) = play(move |mut peer| {
+            peer.welcome("local");
+            let acquire = peer.expect("acquire");
+            peer.yes(&acquire, &json!({"lock": "x"}));
+            is_replaced.recv().ok()?;
+            peer.send(&json!({"event": "revoke", "after_ms": 60_000, "by": "joe", "replaced": true}));
+            loop {
+                let request = peer.request()?;
+                if request["op"] == "stopping" {
+                    return Some(request);
+                }
+                peer.yes(&request, &json!({}));
+            }
+        });
+        std::fs::write(place.folder.path().join("debugger.py"), DEBUGGER).unwrap();
+        std::fs::write(place.folder.path().join("job"), "echo $$ >new; mv new pid; exec sleep 1001").unwrap();
+        let script = place.start(&format!("DISTRILOCK_SERVER={server} python3 debugger.py sh -c '{holder}'"));
+        script.says("traced");
+        if script.out().contains("untraced") {
+            return not_run("this user may not trace processes");
+        }
+        replace.send(()).unwrap();
+        eventually("it asks for time", || daemon.is_finished());
+        assert!(daemon.join().unwrap().is_some(), "{holder}");
+    }
+}
+
+/// The guard is killed while the launcher is stopped, so that only the kernel can end CMD.
+#[test]
+fn the_command_dies_with_its_guard() {
+    let place = Place::new("sh");
+    let script = place.start("exec distrilock run x sleep 1001");
+    script.tree.waits_for("sleep 1001");
+    script.signal(Signal::SIGSTOP);
+    kill(script.tree.guard(), Signal::SIGKILL).unwrap();
+    eventually("it has ended", || script.tree.find("sleep 1001").is_none());
 }
 
 /// At its SIGTERM, a process outside the job's group makes every search of /proc hang. `run` has

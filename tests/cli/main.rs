@@ -47,6 +47,7 @@ mod signals;
 mod silence;
 mod step_in;
 mod stop_table;
+mod stop_time;
 mod stopping;
 mod strangers;
 mod sudo;

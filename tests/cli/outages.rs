@@ -153,6 +153,16 @@ fn elect_runs_on_one_host_at_a_time() {
     first.tree.assert_gone();
 }
 
+/// CMD has no input. At a terminal it would get Ctrl-C, which is meant to end the election.
+#[test]
+fn an_elected_command_reads_no_input() {
+    let daemon = Daemon::start();
+    let mut elect = command(&daemon.tcp(), &["elect", "web", "-c", "cat; echo leads; exec sleep 1000"]);
+    let (input, _keys) = std::io::pipe().unwrap();
+    elect.stdin(input);
+    Running::start(elect).says("leads\n");
+}
+
 /// The elected CMD crashes, and its helper lives on. The helper may be at work, so it keeps the
 /// lock for now. `elect` says that, and the other host takes over after the helper.
 #[test]

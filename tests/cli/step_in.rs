@@ -3,6 +3,7 @@
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::process::Stdio;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use distrilock_testing::{Daemon, Running, Scripted, V1, command, ended, eventually};
@@ -196,6 +197,26 @@ fn sessions_of_the_same_number() {
     let (code, said) = place.says(&["kick", &at_node, "--reason", "r", "--after", "0"]);
     assert_eq!(code, 0, "{said}");
     here.closed();
+}
+
+/// Three daemons have a session of one number. Only the one that is shown as a holder is kicked,
+/// and only if its host is named: the user may mean one here that has just ended.
+#[test]
+fn a_namesake_at_another_daemon_is_not_kicked() {
+    let place = Administered::over(None);
+    let [third, other] = [(); 2].map(|()| Administered::over(Some(place.daemon.directory().to_owned())));
+    let (mut namesake, mut there) = (V1::connect(&third.daemon.tcp()), V1::connect(&other.daemon.tcp()));
+    let welcome = there.request(json!({"op": "hello"}));
+    assert_eq!(namesake.request(json!({"op": "hello"}))["session"], welcome["session"]);
+    there.acquire("x");
+    eventually("it is known where x is held", || place.says(&["peek", "--json", "x"]).1.contains("node_pid"));
+    let servers = format!("{},{},{}", place.socket, third.socket, other.socket);
+    let kick = |whom: &str| ended(command(&servers, &["kick", whom, "--reason", "r", "--after", "0"])).code();
+    let (session, node) = (welcome["session"].as_str().unwrap(), welcome["node"].as_str().unwrap());
+    assert_eq!(kick(session), 65);
+    assert_eq!(kick(&format!("{session}@{node}")), 0);
+    namesake.ping();
+    eventually("x is free", || namesake.gets("x"));
 }
 
 /// `status` says whether the other servers that are named use the same directory.
@@ -510,6 +531,25 @@ fn a_kick_has_succeeded_although_its_daemon_dies_afterwards() {
     place.daemon.kill();
     let kick = kicking.end();
     assert_eq!(kick.code(), 0, "{}", kick.err);
+}
+
+/// Another daemon shows its holder only when the kick has asked several times.
+#[test]
+fn a_kick_waits_until_other_daemons_have_shown_their_holders() {
+    let peeks = AtomicU32::new(0);
+    let daemon = Scripted::start(move |request| match request["op"].as_str() {
+        Some("peek") => {
+            let mut holders = vec![json!({"session": "s-3", "mode": "shared", "since_ms": 600_000})];
+            if peeks.fetch_add(1, Ordering::Relaxed) > 3 {
+                holders.push(json!({"session": "s-4", "mode": "shared", "since_ms": 600_000, "node": "db2"}));
+            }
+            json!({"ok": true, "lock": "x", "locked": true, "holders": holders})
+        }
+        Some("list") => json!({"ok": true, "locks": [], "more": false}),
+        _ => json!({"ok": true, "sessions": ["s-3"], "after_ms": 10_000}),
+    });
+    let kick = ended(command(daemon.server(), &["kick", "x", "--reason", "hangs"]));
+    assert!(kick.code() == 65 && kick.err.contains("at db2"), "{}{}", kick.out, kick.err);
 }
 
 /// The job that gets a slot because of the kick is neither kicked nor reported as missed.

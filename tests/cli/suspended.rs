@@ -1,9 +1,10 @@
 //! A wait that is suspended keeps nobody out, and one that is cancelled starts nothing.
 
-use distrilock_testing::{Daemon, Running, V1, command, ended, eventually};
+use distrilock_testing::{Daemon, Running, V1, command, ended, eventually, play};
 use nix::sys::signal::Signal;
 use serde_json::json;
 use std::os::unix::process::CommandExt;
+use std::sync::mpsc;
 
 /// Starts a wait for `x` behind its holder, and suspends it.
 fn suspended(server: &str, holder: &mut V1, arguments: &[&str], by: Signal) -> Running {
@@ -53,6 +54,35 @@ fn a_suspended_waiter_is_passed_and_waits_on() {
         let run = waiter.end();
         assert!(run.code() == 0 && run.out.contains(said), "{arguments:?}: {run:?}");
     }
+}
+
+/// A stopped waiter is granted the lock, and its monitor ends the session. The waiter is continued
+/// before the daemon has closed the connection, and must not believe the grant.
+#[test]
+fn a_grant_that_the_monitor_has_given_up_is_not_used() {
+    let (has_asked, asked) = mpsc::channel();
+    let (grant, is_due) = mpsc::channel();
+    let (server, daemon) = play(move |mut peer| {
+        peer.welcome("local");
+        let acquire = peer.expect("acquire");
+        has_asked.send(()).unwrap();
+        is_due.recv().unwrap();
+        peer.yes(&acquire, &json!({"lock": "x"}));
+        while peer.request().is_some() {}
+        peer
+    });
+    let mut waiter = Running::start(command(&server.to_string(), &["lock", "x"]));
+    asked.recv().unwrap();
+    waiter.tree.waits_for("distrilock wait:monitor");
+    waiter.signal(Signal::SIGSTOP);
+    let stat = format!("/proc/{}/stat", waiter.pid());
+    eventually("it has stopped", || std::fs::read_to_string(&stat).unwrap().contains(") T "));
+    grant.send(()).unwrap();
+    let _still_open = daemon.join().unwrap();
+    waiter.signal(Signal::SIGCONT);
+    // It asks again, and nobody listens any more.
+    let run = waiter.end();
+    assert_eq!((run.code(), run.out.as_str()), (68, ""), "{}", run.err);
 }
 
 /// `kill %1` sends TERM and then CONT. The command does not start, though the lock is free.

@@ -231,4 +231,21 @@ mod tests {
             assert_eq!(awake.note(at(now)), at(since), "{now}");
         }
     }
+
+    /// The process runs for an instant between two pauses, and may have read nothing in it.
+    #[test]
+    fn two_pauses_in_a_row_are_one() {
+        let start = BootTime::now();
+        let mut awake = Awake { last: start, pause: None };
+        awake.note(start + Duration::from_secs(5));
+        assert_eq!(awake.note(start + Duration::from_secs(10)), start);
+    }
+
+    /// SIGKILL takes time too, and without any deadline the lock may be another's already.
+    #[test]
+    fn the_work_is_killed_before_its_time_is_over() {
+        let time = StopTime { revoked_until: None, margin: Duration::from_secs(1000) };
+        assert_eq!(time.left_before(Some(BootTime::now() + time.margin)), Duration::ZERO);
+        assert_eq!(time.left_before(None), Duration::ZERO);
+    }
 }

@@ -184,4 +184,18 @@ mod tests {
         child.wait().unwrap();
         assert_eq!(found.signal(Signal::SIGKILL), Err(Errno::ESRCH));
     }
+
+    /// Process 2 has ended after its child was read. Process 4 is older than the one that now has
+    /// the number of its parent.
+    #[test]
+    fn a_zombie_has_descendants_and_a_reused_number_has_none() {
+        let this = ProcessHandle::this().unwrap().found;
+        let mut snapshot = Snapshot::default();
+        for (listed, parent, started, alive) in [(1, 0, 50, true), (2, 1, 51, false), (3, 2, 52, true), (4, 1, 9, true)]
+        {
+            snapshot.add(listed, Some(ListedProcess { parent, started, alive, ..this }));
+        }
+        let below = snapshot.below(&snapshot.living[..1], |_| false);
+        assert_eq!(Vec::from_iter(below.iter().map(|process| process.listed)), [3]);
+    }
 }
