@@ -103,9 +103,14 @@ def judge(number: int, check: Check, failures: Path) -> Verdict:
 
 def play_in_rust(number: int, step: Step, program: weave.Program, failures: Path) -> Verdict:
     name = f"{step.program} {step.test}"
-    if step.test not in checks.listed(str(program.path)):
+    if step.program == "conformance":
+        # The test is one scenario of the suite, and the program is its adapter.
+        command = [sys.executable, "clients/conformance/conform", f"--only={step.test}", str(program.path), "--adapter"]
+    elif step.test in checks.listed(str(program.path)):
+        command = [str(program.path), "--include-ignored", "--exact", step.test]
+    else:
         return "ERROR", [f"there is no test {name}"]
-    check = Check(name, [str(program.path), "--include-ignored", "--exact", step.test], program.directory)
+    check = Check(name, command, program.directory)
     failure = check.measure()
     if failure is not None:
         return "ERROR", [f"{name} fails without the mutation", *described(failure, failures, "none")]
