@@ -1,6 +1,7 @@
 //! `once` and `lead` against the real daemon. The conformance suite has their other scenarios.
 
 use distrilock_client::{CalendarUnit, FirstAcquire, JobRuns, OnceError, RunRecord, ScheduledJob};
+use distrilock_testing::{command, ended};
 
 use super::*;
 
@@ -43,6 +44,17 @@ fn a_panic_leaves_a_joined_job_due() -> Outcome {
     thread::scope(|scope| assert!(scope.spawn(|| run(|| panic!("halfway"))).join().is_err()));
     assert_eq!(run(|| Ok(()))?, Some(()));
     Ok(())
+}
+
+/// The runs of a paused job would otherwise pile up.
+#[tokio::test]
+async fn a_run_does_not_wait_for_a_paused_job() {
+    let (_daemon, servers, folder) = every_front();
+    let socket = format!("unix:{}", folder.path().join("socket").display());
+    assert_eq!(ended(command(&socket, &["pause", "job", "--reason", "freeze"])).code(), 0);
+    let job = ScheduledJob::for_key(["job"], "v1");
+    let ran = due("the refusal", Client::builder().once(&servers, &job, async |_, key| serve(key).await)).await;
+    assert!(matches!(&ran, Err(OnceError::Acquire(error)) if error.is_paused()), "{ran:?}");
 }
 
 /// The daemon takes one request for a stamp at a time. Calls that overlap wait their turn, even

@@ -2,6 +2,7 @@
 //! a script.
 
 mod functions;
+mod scripted_functions;
 mod tls;
 mod tokens;
 mod usage_errors;

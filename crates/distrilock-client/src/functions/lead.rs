@@ -180,3 +180,48 @@ impl Election {
         self.last_pause
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::AttemptError;
+
+    fn failed_at_each(failures: impl IntoIterator<Item = ServerError>) -> LeadError {
+        let attempt = |failure| AttemptError { server: Server::Tcp("db1:1".to_owned()), failure };
+        ConnectError::Unreachable(failures.into_iter().map(attempt).collect()).into()
+    }
+
+    fn denied() -> ServerError {
+        ServerError::Refused { word: ErrorWord::Denied, message: "unknown token".to_owned() }
+    }
+
+    fn down() -> ServerError {
+        ServerError::TimedOut { after: Duration::from_secs(2) }
+    }
+
+    #[test]
+    fn a_leader_gives_up_only_if_every_server_refuses_it() {
+        let mut election = Election::default();
+        assert!(election.pause_after_failure(failed_at_each([denied(), down()])).is_ok());
+        assert!(election.pause_after_failure(failed_at_each([denied(), denied()])).is_err());
+        assert!(election.pause_after_failure(ConnectError::NoServer.into()).is_err());
+    }
+
+    #[test]
+    fn the_pauses_of_an_outage_grow_to_a_limit() {
+        let mut election = Election::default();
+        let pauses = [(); 5].map(|()| election.pause_after_failure(failed_at_each([down()])).unwrap().as_secs());
+        assert_eq!(pauses, [1, 2, 4, 8, 8]);
+    }
+
+    /// A daemon has answered the leader's request, and comes back with a demand for certificates.
+    #[cfg(feature = "tls")]
+    #[test]
+    fn a_leader_outlasts_a_change_of_its_server() {
+        let demand = || failed_at_each([ServerError::Tls { what: crate::tls::CERTIFICATE_REQUIRED.to_owned() }]);
+        let mut election = Election::default();
+        assert!(election.pause_after_failure(demand()).is_err());
+        election.pause_after_failure(AcquireError::Closing { message: String::new(), lock: None }.into()).unwrap();
+        assert!(election.pause_after_failure(demand()).is_ok());
+    }
+}

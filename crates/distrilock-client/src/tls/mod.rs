@@ -37,8 +37,9 @@ use offer::Offer;
 use own_authority::Verifier;
 use pem::PemError;
 
-const CERTIFICATE_REQUIRED: &str = "it serves only clients with a certificate: name yours (`cert` and `key`); for a \
-                                    token alone, start the daemon with --tls-client-auth optional";
+pub(crate) const CERTIFICATE_REQUIRED: &str = "it serves only clients with a certificate: name yours (`cert` and \
+                                               `key`); for a token alone, start the daemon with --tls-client-auth \
+                                               optional";
 const NOT_TLS: &str = "what listens there does not speak TLS: use tcp:// or ws://, or its port for TLS";
 
 /// The files that say whom a client trusts, and who it is.
