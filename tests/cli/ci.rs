@@ -210,7 +210,7 @@ fn both_logs_name_the_agent_that_keeps_the_lock() {
     assert_eq!(next.end().code(), 0);
 }
 
-/// A script logs through a process substitution, which ends a moment after it. That needs no remark.
+/// A script logs through a process substitution, which ends a moment after it. Nothing is said.
 #[test]
 fn a_process_that_ends_right_after_the_command_is_not_named() {
     let daemon = Daemon::start();
