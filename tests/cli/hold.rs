@@ -27,12 +27,15 @@ case $* in
     "show --property BoundBy"*) echo BoundBy= ;;
     "show --property=Id,ActiveState"*)
         test -e stopped && state=inactive || state=active
+        test "$4" != idle.service || state=inactive
         printf 'Id=%s\nActiveState=%s\n' "$4" "$state"
         test ! -e unkillable || echo ControlGroup=/system.slice/web.service
         ;;
     "show --property Wants,"*) test ! -e wants || cat wants ;;
-    "show --property Job -- queued.service") echo Job=7 ;;
-    "show --property Job -- "*) echo Job= ;;
+    "show --property Job,"*" queued.service") echo Job=7 ;;
+    "show --property Job,"*" excluded.service") echo ConflictedBy=repair.service ;;
+    "show --property Job,"*" double.service") echo BindsTo=idle.service ;;
+    "show --property Job,"*) echo Job= ;;
     start*) ;;
     "show --property LoadState,"*) cat service ;;
     "show --property ActiveState,"*)
@@ -121,8 +124,8 @@ fn a_proper_end() {
     assert!(!said.contains("did not release"), "{said}");
 }
 
-/// A waiting host has lost the start of a bound service. Only that one is queued again, since a
-/// start repeats one-shot units.
+/// A waiting host has lost the start of a bound service. Only that one is queued again, and not
+/// one that somebody keeps off on purpose.
 #[test]
 fn only_a_cancelled_start_is_queued_again() {
     let daemon = Daemon::start();
@@ -130,9 +133,11 @@ fn only_a_cancelled_start_is_queued_again() {
     holder.acquire("web-leader");
     let unit = Unit::start(&daemon.tcp(), &[]);
     unit.tells("STATUS=waiting for web-leader");
-    let wants = "Wants=once.service web.service queued.service early.service\n\
-                 BoundBy=web.service queued.service early.service timed.service\n\
-                 Before=once.service web.service queued.service timed.service\n";
+    let bound = "web.service queued.service excluded.service double.service";
+    let wants = format!(
+        "Wants={bound} once.service early.service\nBoundBy={bound} early.service timed.service\n\
+         Before={bound} once.service timed.service\n"
+    );
     fs::write(unit.folder.path().join("wants"), wants).expect("it is ours");
     holder.release("web-leader");
     unit.tells("READY=1");

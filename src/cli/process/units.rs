@@ -51,20 +51,38 @@ fn unquoted(word: &str) -> String {
 /// A start also repeats the one-shot units that `unit` wants, so nothing is started without need.
 ///
 /// # Errors
-/// If the manager cannot be asked, or refuses a start.
+/// If the manager cannot be asked, or refuses a start. The other services are still tried.
 pub(crate) fn restore_cancelled_starts(unit: &str) -> io::Result<()> {
     let lists = properties(unit, &["Wants", "BoundBy", "Before"])?;
-    let listed = |name: &str| -> Vec<String> {
-        lists.get(name).into_iter().flat_map(|names| names.split_whitespace()).map(unquoted).collect()
-    };
-    let (bound, later) = (listed("BoundBy"), listed("Before"));
-    for service in listed("Wants").iter().filter(|wanted| bound.contains(wanted) && later.contains(wanted)) {
-        let is_queued = properties(service, &["Job"])?.get("Job").is_some_and(|job| !job.is_empty());
-        if !is_queued {
-            output(Command::new("systemctl").args(["start", "--no-block", "--job-mode=fail", "--", service]))?;
+    let bound = listed(&lists, "BoundBy");
+    let later = listed(&lists, "Before");
+    let mut result = Ok(());
+    for service in listed(&lists, "Wants") {
+        if bound.contains(&service) && later.contains(&service) {
+            result = result.and(restore_start(&service));
         }
     }
-    Ok(())
+    result
+}
+
+fn restore_start(service: &str) -> io::Result<()> {
+    let facts = properties(service, &["Job", "BindsTo", "Conflicts", "ConflictedBy"])?;
+    if facts.get("Job").is_some_and(|job| !job.is_empty()) {
+        return Ok(());
+    }
+    // Somebody keeps the service off on purpose, by stopping another of its locks or by starting a
+    // unit that excludes it.
+    let rivals = [listed(&facts, "Conflicts"), listed(&facts, "ConflictedBy")].concat();
+    let lacks_a_lock = states(&listed(&facts, "BindsTo"))?.iter().any(|unit| !unit.is_running);
+    if lacks_a_lock || states(&rivals)?.iter().any(|unit| unit.is_running) {
+        return Ok(());
+    }
+    output(Command::new("systemctl").args(["start", "--no-block", "--job-mode=fail", "--", service])).map(drop)
+}
+
+/// The units that one of these properties names.
+fn listed(properties: &BTreeMap<String, String>, name: &str) -> Vec<String> {
+    properties.get(name).into_iter().flat_map(|names| names.split_whitespace()).map(unquoted).collect()
 }
 
 /// Stops units, and waits until they have stopped. Units that are already stopped are left alone: a
@@ -103,6 +121,10 @@ struct UnitState {
 
 /// The state of each unit. Fails if the answer leaves one out, which must not count as stopped.
 fn states(units: &[String]) -> io::Result<Vec<UnitState>> {
+    // Without a name, systemctl would show the manager itself.
+    if units.is_empty() {
+        return Ok(Vec::new());
+    }
     let show = ["show", "--property=Id,ActiveState,ControlGroup", "--"];
     let text = output(Command::new("systemctl").args(show).args(units))?;
     let state = |unit: &str| {
