@@ -214,7 +214,7 @@ fn both_logs_name_the_agent_that_keeps_the_lock() {
 #[test]
 fn a_process_that_ends_right_after_the_command_is_not_named() {
     let daemon = Daemon::start();
-    let script = "exec > >(cat; sleep 0.2); echo deployed";
+    let script = "exec > >(cat; sleep 0.1); echo deployed";
     let end = ended(step(&daemon, &format!("$D run --ci x -- bash -c '{script}'")));
     assert_eq!((end.code(), end.out.as_str(), end.err.as_str()), (0, "deployed\n", ""));
 }

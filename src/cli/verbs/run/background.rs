@@ -33,7 +33,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// How long a process such as the `tee` of `exec > >(tee log)` may outlive CMD without a remark.
 /// Its user needs no `-o`, which would release the lock before that process has finished.
-const LAST_WORDS_TIME: Duration = Duration::from_secs(1);
+/// The run's end and its timers wait meanwhile, so the time is short.
+const LAST_WORDS_TIME: Duration = Duration::from_millis(300);
 const LAST_WORDS_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) struct BackgroundReports(JoinHandle<()>);
