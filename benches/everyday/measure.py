@@ -138,9 +138,10 @@ def pass_round(title: str, workers: list[subprocess.Popen[str]], seconds: float)
             sys.exit(f"{title}: two jobs overlapped: {earlier} and {later}")
     # After the deadline, fewer and fewer workers compete.
     half = seconds / 2
-    first = sum(job.ended <= deadline - half for job in jobs)
-    later = sum(deadline - half < job.ended <= deadline for job in jobs)
-    return Round(first / half, later / half, 1000 * max((job.began - job.asked for job in jobs), default=0))
+    in_first_half = sum(job.ended <= deadline - half for job in jobs)
+    in_second_half = sum(deadline - half < job.ended <= deadline for job in jobs)
+    longest_wait = max((job.began - job.asked for job in jobs), default=0)
+    return Round(in_first_half / half, in_second_half / half, 1000 * longest_wait)
 
 
 def measure_passing(effort: Effort) -> dict[str, Round]:
