@@ -232,6 +232,17 @@ fn a_cancelled_job_is_not_advised_to_release_early() {
     assert!(!job.err().contains("add -o"), "{}", job.err());
 }
 
+/// The same under `-o`, which is for an agent, and not for a step that the cancel has reached.
+#[test]
+fn a_cancelled_step_keeps_the_lock_even_with_close() {
+    let daemon = Daemon::start();
+    let mut job = Running::start(step(&daemon, r#"exec $D run --ci -o x -c 'sh -c "$JOB" & wait'"#));
+    job.says("ready");
+    job.signal(Signal::SIGTERM);
+    job.end();
+    assert_stops_in_peace(&daemon, &job, "TERM");
+}
+
 /// The holder of a script's own lock outlives the script for a moment, which is worth no message.
 #[test]
 fn a_script_with_a_lock_of_its_own_ends_in_silence() {

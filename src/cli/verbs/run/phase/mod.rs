@@ -216,7 +216,9 @@ impl Phase {
             // Any other event ends `--min-hold`, even a signal. A loss is left to Kept. Without
             // processes that need the lock, it is not reported: CMD has ended under the lock.
             (Self::Recording(end) | Self::MinHold(end), _) => {
-                if facts.holds_lock && facts.has_processes && !options.close {
+                // A cancel reaches all of the job, whose steps may clean up for longer than CMD.
+                let waits_for_all = !options.close || (options.ci && facts.is_stopping);
+                if facts.holds_lock && facts.has_processes && waits_for_all {
                     (Self::Kept, vec![Action::Detach, Action::Report(end, GuardAfterwards::Stays)])
                 } else {
                     (Self::Released, vec![Action::Release, Action::Report(end, GuardAfterwards::Ends)])
