@@ -11,12 +11,11 @@ import weakref
 from collections import defaultdict
 from concurrent.futures import Future
 from contextlib import suppress
-from functools import partial
 from types import FrameType
 from typing import Any, Callable, DefaultDict, Dict, Iterator, List, Optional, Sequence, Set, Tuple
 
 from . import _config, _forks, _holders, _io_thread, _keywords, _stops, _usage
-from ._blocks import Block, Blocks, End
+from ._blocks import Begin, Block, Blocks, End, with_frame
 from ._names import lock_name
 from ._params import AcquireParams, Claim, HeldLock
 from ._connect import Attempt, Credentials, Opened, Path, Servers, connect, client_info, introductions, servers_of
@@ -77,14 +76,6 @@ def held_by_thread(names: List[str]) -> List[BaseHeld]:
     return list(found.values())
 
 
-def _end_dropped_block(reference: weakref.ref[BaseHeld], _: object) -> None:
-    held = reference()
-    if held is None or sys.is_finalizing() or held._connection.is_forked():
-        return
-    if held._blocks.end_dropped():
-        held._release_after_work()
-
-
 class BaseClient:
     """What clients with and without `await` have in common."""
 
@@ -141,15 +132,15 @@ class BaseClient:
                 raise ValueError(f"stop_within={stop_within!r}: give a number of seconds, or None for the default")
             timing = timing._replace(stop_min=stop_within, stop_max=stop_within)
         began = time.time()
-        # These import modules, and ask the C library for the user's name.
+        # These import modules.
         with _forks.held_off():
             config = _config.read()
             credentials = Credentials(token, token_file, token_in_clear, ca, cert, key, config)
-            info = client_info(name, note)
             servers = servers_of(server, config)
         if silence_max is SILENCE_DEFAULT and config.silence_max:
             timing = Timing.outlasting(config.silence_max)._replace(stop_min=timing.stop_min, stop_max=timing.stop_max)
         attempt, self._attempt = self._attempt or Attempt(), None
+        info = client_info(name, note)
         self._connect_timeout, self._server_count = connect_timeout, len(servers)
         if attempt.on_expiry:
             user, host = _config.places(sys.platform)
@@ -276,12 +267,16 @@ class BaseHeld:
     _has_raised = False
     #: Whether the program had learnt of the daemon's stop, from any lock, before the release.
     _has_seen_stop = False
+    #: The id of the thread that has entered its `with` block.
+    _block_thread: Optional[int] = None
     _holds: Sequence[_Holds] = ()
 
     def __init__(self, client: BaseClient, grant: Grant, params: AcquireParams) -> None:
         # This reference keeps the client and its connection alive.
         self._client, self._grant, self._params = client, grant, params
         self._connection = client._connection
+        #: The frame whose `with` block releases it.
+        self._block: Optional[FrameType] = None
         self._blocks = Blocks()
         #: Whether it counts as released, and whether the release was passed to the I/O thread.
         self._released = self._release_posted = False
@@ -378,18 +373,10 @@ class BaseHeld:
         """What was asked for, and what is held."""
         return zip(self._params.wanted, self.locks)
 
-    @property
-    def _block(self) -> Optional[FrameType]:
-        """The frame of the oldest `with` statement that keeps it."""
-        if self._released:
-            return None
-        return next((block.frame for block in self._blocks.open() if block.frame), None)
-
     def _may_wait_for_caller(self) -> bool:
         """Whether its holder may be waiting for the calling thread or task. Without a `with` block,
         the holder is unknown."""
-        threads = [block.runner for block in self._blocks.open()]
-        return not threads or any(map(_holders.thread_may_wait, threads))
+        return _holders.thread_may_wait(self._block_thread)
 
     def is_at(self, client: BaseClient) -> bool:
         """Whether these locks exclude those of another client."""
@@ -418,36 +405,28 @@ class BaseHeld:
             text = f"the lock {', '.join(self.names)} was released, since nobody keeps it: use `with`, or keep it"
             _io_thread.call_outside(warnings.warn, text, RuntimeWarning, 3)
 
-    def _begin_block(self, runner: object, is_task: bool) -> None:
-        """Admits a block of this task, or of the thread with this id. It refuses one that would run
-        beside another block, after the release or in a fork."""
+    def _begin_block(self, runner: int, is_task: bool) -> Begin:
+        """Admits a block of the thread or task with this id. It refuses one that would run beside
+        another block, after the release or in a fork."""
         if not self._released:
             if self._connection.is_forked():
                 self.check()
-            block = Block(runner)
-            if self._blocks.begin(block, is_task):
-                block.follow_stack(partial(_end_dropped_block, weakref.ref(self)))
-                return
+            block = Block(with_frame(), runner)
+            begin = self._blocks.begin(block, is_task)
+            if begin is Begin.OUTERMOST:
+                self._block = block.frame
+            if begin is not Begin.REFUSED:
+                return begin
         raise self._misuse("was released" if self._released else "is in use by another `with` block", is_task)
 
-    def _check_end(self, end: End, error: Optional[BaseException], is_task: bool) -> None:
-        """For a block that releases nothing: raises LostError if it would succeed without its locks."""
+    def _end_block(self, error: Optional[BaseException], is_task: bool) -> End:
+        """Ends a block, and raises LostError if it would succeed although another has released its
+        locks."""
+        end = self._blocks.end()
         is_success = error is None or isinstance(error, SystemExit) and error.code in (None, 0)
-        if not is_success or self._connection.is_forked():
-            return
-        if end is End.TOO_LATE:
+        if end is End.TOO_LATE and is_success:
             raise self._misuse("was released by the end of another `with` block", is_task)
-        lost = None if self._released else self._loss()
-        if lost and self._is_gone(lost):
-            self.check()
-
-    def _is_gone(self, lost: LostError) -> bool:
-        """The daemon keeps a revoked lock until it is released, or the session ends."""
-        return bool(self._connection.session.ended) or not isinstance(lost, RevokedError)
-
-    def _release_after_work(self) -> None:
-        """Releases without a wait, as a destructor has to."""
-        self._release()
+        return end
 
     def _misuse(self, state: str, is_task: bool) -> LostError:
         form = "async with distrilock.aio.lock" if is_task else "with distrilock.lock"
@@ -475,6 +454,7 @@ class BaseHeld:
 
     def _release(self, is_awaited: bool = False) -> Future[None]:
         future: Outcome[None] = Outcome()
+        self._block = None
         if self._release_posted or self._connection.is_forked():
             future.set_result(None)
         else:
@@ -500,7 +480,8 @@ class BaseHeld:
         try:
             self._connection.result(self._release(is_awaited=True))
         except DeadlockError:
-            if lost and self._is_gone(lost):
+            # The daemon keeps a revoked lock until it is released, or the session ends.
+            if lost and (self._connection.session.ended or not isinstance(lost, RevokedError)):
                 raise lost._refreshed() from None
 
     def _verify(self) -> Future[None]:

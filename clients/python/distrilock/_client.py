@@ -17,7 +17,7 @@ from . import _io_thread, _keywords, _nesting, _stops, _threads, _usage
 from ._pages import Pages
 from ._params import AcquireParams, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld, is_held_by_thread
-from ._blocks import End
+from ._blocks import Begin, End
 from ._call import Call
 from ._connect import Attempt, Opened, Servers
 from ._errors import LimitError, LostError, UnknownOpError
@@ -149,7 +149,9 @@ class Held(ReleasedByBlock, BaseHeld):
                 self._connection.result(future)
 
     def __enter__(self) -> Held:
-        self._begin_block(threading.get_ident(), is_task=False)
+        thread = threading.get_ident()
+        if self._begin_block(thread, is_task=False) is Begin.OUTERMOST:
+            self._block_thread = thread
         try:
             self.check()
         except LostError as lost:
@@ -161,11 +163,8 @@ class Held(ReleasedByBlock, BaseHeld):
     def __exit__(
         self, kind: Optional[Type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
-        end = self._blocks.end(threading.get_ident())
-        if end is End.LAST:
+        if self._end_block(error, is_task=False) is End.LAST:
             super().__exit__(kind, error, trace)
-        else:
-            self._check_end(end, error, is_task=False)
 
 
 class Client(BaseClient):

@@ -45,7 +45,7 @@ from . import _awaits, _futures, _holders, _io_thread, _keywords, _nesting, _sto
 from ._pages import Pages
 from ._params import AcquireParams, Claim, Name, QueueOptions, Replace, Subset, Wait, wanted_of
 from ._base import BaseClient, BaseHeld
-from ._blocks import End
+from ._blocks import Begin, End
 from ._call import Call, task_calls
 from ._client import takes_precedence
 from ._connect import Attempt, Servers
@@ -138,30 +138,16 @@ def _wake(waiter: asyncio.Future[None], *_: object) -> None:
         waiter.set_result(None)
 
 
-class _Runner:
-    """A task with an open block, which is cancelled when the locks are lost."""
-
-    def __init__(self, task: asyncio.Task[Any]) -> None:
-        self.task = task
-        self.is_interrupted = False
-        self._cancelling = task.cancelling() if sys.version_info >= (3, 11) else 0
-
-    def take_back_interruption(self) -> bool:
-        """Returns whether the loss alone has cancelled the task. If somebody else has as well, it
-        stays cancelled, as with asyncio.timeout()."""
-        if sys.version_info >= (3, 11) and self.is_interrupted:
-            return self.task.uncancel() <= self._cancelling
-        return self.is_interrupted
-
-
 class Held(BaseHeld):
     """One or more locks that were acquired together. The end of its `async with` block releases
     them."""
 
-    #: The tasks that have begun a block, the first one first.
-    _runners: Tuple[_Runner, ...] = ()
+    #: The task whose block is cancelled when the locks are lost.
+    _task: Optional[asyncio.Task[Any]] = None
     #: The task that has asked for the locks.
     _caller: Optional[weakref.ref[asyncio.Task[Any]]] = None
+    _cancelling = 0
+    _interrupted = False
     #: The work of `to_thread`, once that has been called.
     _unfinished: Optional[_work.Unfinished] = None
 
@@ -233,29 +219,21 @@ class Held(BaseHeld):
             for future in self._reports(status):
                 await _answer(self._connection, future)
 
-    def _release_after_work(self) -> None:
-        _work.call_after(self._unfinished or set(), self._release)
-
-    def _in_blocks(self) -> List[_Runner]:
-        """The tasks whose blocks are open."""
-        tasks = [block.runner for block in self._blocks.open()]
-        return [runner for runner in self._runners if runner.task in tasks]
-
     def _may_wait_for_caller(self) -> bool:
-        runners = self._in_blocks()
-        if not runners or self._grant in _enclosing.get():
+        if self._task is None or self._grant in _enclosing.get():
             return True
-        return any(_holders.coroutine_may_wait(runner.task.get_coro()) for runner in runners)
+        return _holders.coroutine_may_wait(self._task.get_coro())
 
     async def __aenter__(self) -> Held:
         task = asyncio.current_task()
-        self._begin_block(task, is_task=True)
-        if task and not any(runner.task is task for runner in self._runners):
-            self._runners = (*self._in_blocks(), _Runner(task))
+        if self._begin_block(id(task), is_task=True) is Begin.OUTERMOST:
             # Only tasks that share a client can be in a cycle.
             if not self._client._is_dedicated:
                 held = [grant for grant in _enclosing.get() if not grant.reported.is_set()]
                 _enclosing.set((*held, self._grant))
+            self._task = task
+            if sys.version_info >= (3, 11) and task:
+                self._cancelling = task.cancelling()
         try:
             self.check()
         except LostError as lost:
@@ -267,19 +245,18 @@ class Held(BaseHeld):
     async def __aexit__(
         self, kind: Optional[Type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
-        before = self._in_blocks()
-        end = self._blocks.end(_current_task())
-        self._runners = tuple(self._in_blocks())
-        # An inner block leaves the cancellation to the outermost one of its task.
-        ended = next((runner for runner in before if runner not in self._runners), None)
-        ours = ended is not None and ended.take_back_interruption()
+        if self._end_block(error, is_task=True) is not End.LAST:
+            return
+        task, self._task = self._task, None
+        # Somebody else may have cancelled the task as well. Then it stays cancelled, as with
+        # asyncio.timeout().
+        ours = self._interrupted
+        if sys.version_info >= (3, 11) and ours and task:
+            ours = task.uncancel() <= self._cancelling
         cancelled = ours and isinstance(error, asyncio.CancelledError)
         self._has_raised |= isinstance(error, asyncio.CancelledError)
         try:
-            if end is End.LAST:
-                await self.release()
-            else:
-                self._check_end(end, error, is_task=True)
+            await self.release()
             if cancelled:
                 self.check()  # A revoked lock was released in time, but its block did not finish.
         except LostError as lost:
@@ -288,13 +265,10 @@ class Held(BaseHeld):
 
 
 def _interrupt(held: Optional[Held]) -> None:
-    if held is None:
-        return
-    for runner in held._in_blocks():
-        if not runner.is_interrupted:
-            runner.is_interrupted = held._is_told = True
-            _stops.record(held._grant.lost)
-            runner.task.cancel()
+    if held and held._task and not held._interrupted:
+        held._interrupted = held._is_told = True
+        _stops.record(held._grant.lost)
+        held._task.cancel()
 
 
 def _is_held_by_task(held: BaseHeld) -> bool:
@@ -302,10 +276,9 @@ def _is_held_by_task(held: BaseHeld) -> bool:
     if not isinstance(held, Held):
         return False
     task = asyncio.current_task()
-    runners = held._in_blocks()
-    if not runners:
+    if held._task is None:
         return held._caller is not None and held._caller() is task
-    return any(_awaits.awaits(runner.task, task) for runner in runners)
+    return _awaits.awaits(held._task, task)
 
 
 def _call_in_loop(loop: asyncio.AbstractEventLoop, callback: Callable[[Any], None], argument: object) -> None:
@@ -721,9 +694,8 @@ async def _take(client: BaseClient, steps: _nesting.Steps) -> None:
 
 async def _complete(held: Held, steps: _nesting.Steps) -> None:
     """Takes the last steps of a run even if the task is cancelled. A second cancellation ends them."""
-    # The work is over, so a loss has nothing to cancel in this task.
-    task = _current_task()
-    held._runners = tuple(runner for runner in held._runners if runner.is_interrupted or runner.task is not task)
+    if not held._interrupted:
+        held._task = None  # The work is over, so a loss has nothing to cancel.
     try:
         await _take(held._client, steps)
     except asyncio.CancelledError:

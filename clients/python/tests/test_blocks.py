@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import functools
-import itertools
 import os
 import sys
 import tempfile
@@ -35,7 +32,7 @@ def in_a_stack(held: distrilock.Held, work: Callable[[], object]) -> None:
         work()
 
 
-class WithDaemon(unittest.IsolatedAsyncioTestCase):
+class BlocksTest(unittest.IsolatedAsyncioTestCase):
     def setUp(self) -> None:
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
@@ -62,11 +59,9 @@ class WithDaemon(unittest.IsolatedAsyncioTestCase):
         self.begun.set()
         self.may_end.wait(TIMEOUT)
 
-
-class BlocksTest(WithDaemon):
     def test_a_block_beside_that_of_another_thread_is_refused(self) -> None:
         """The first block keeps its lock."""
-        for first, second in itertools.product([in_a_statement, in_a_stack], repeat=2):
+        for first, second in (in_a_statement, in_a_statement), (in_a_statement, in_a_stack), (in_a_stack, in_a_stack):
             with self.subTest(first=first.__name__, second=second.__name__):
                 self.begun.clear()
                 self.may_end.clear()
@@ -105,8 +100,7 @@ class BlocksTest(WithDaemon):
             async with held:
                 self.fail()
 
-        held = await aio.lock("a")
-        async with held:
+        async with aio.lock("a") as held:
             with self.assertRaisesRegex(LostError, IN_USE):
                 await asyncio.create_task(second())
             await held.verify()
@@ -167,24 +161,12 @@ class BlocksTest(WithDaemon):
         working.result(TIMEOUT)
         self.assertFalse(self.is_locked())
 
-    def test_a_caller_by_name_whose_lock_another_block_has_released_fails(self) -> None:
-        """Nobody could know that it would exit."""
-        held = distrilock.lock("a").__enter__()
-        in_a_statement(held, list)
-        self.assertFalse(self.is_locked())
-        self.assertRaisesRegex(LostError, "released by the end of another", held.__exit__, None, None, None)
-
-    def test_a_caller_by_name_leaves_the_lock_to_the_thread_that_has_taken_it_over(self) -> None:
-        held = distrilock.lock("a")
-        held.__enter__()
-        self.assertRaisesRegex(LostError, IN_USE, self.pool.submit(in_a_stack, held, self.fail).result, TIMEOUT)
-        working = self.pool.submit(in_a_statement, held, self.work)
-        self.begun.wait(TIMEOUT)
-        held.__exit__(None, None, None)
-        self.assertTrue(self.is_locked())
-        self.may_end.set()
-        working.result(TIMEOUT)
-        self.assertFalse(self.is_locked())
+    async def test_a_stack_whose_lock_another_block_has_released_fails(self) -> None:
+        with self.assertRaisesRegex(LostError, "released by the end of another"), ExitStack() as stack:
+            in_a_statement(stack.enter_context(distrilock.lock("a")), list)
+        with self.assertRaisesRegex(LostError, "released by the end of another"):
+            async with AsyncExitStack() as tasks_stack, await tasks_stack.enter_async_context(aio.lock("a")):
+                pass
 
     async def test_no_block_begins_on_a_lost_lock(self) -> None:
         """The next holder need not wait for the stop time."""
@@ -218,155 +200,6 @@ class BlocksTest(WithDaemon):
             self.fail()
         with lock.acquire():
             self.assertTrue(self.is_locked(name))
-        lock.acquire()
-        with acquired:
-            self.assertTrue(self.is_locked(name))
-        self.assertFalse(self.is_locked(name))
-
-
-class HandingOnTest(WithDaemon):
-    def test_the_block_that_acquires_may_hand_its_lock_to_a_thread(self) -> None:
-        """It waits for each receiver, and keeps the lock to its own end."""
-
-        def hand_on(held: distrilock.Held) -> None:
-            for receiver in in_a_statement, in_a_stack:
-                self.pool.submit(receiver, held, held.verify).result(TIMEOUT)
-                held.verify()
-
-        with distrilock.lock("a") as held:
-            hand_on(held)
-        with self.admin.lock("a", wait=0) as held:
-            hand_on(held)
-        with ExitStack() as stack:
-            hand_on(stack.enter_context(distrilock.lock("a", wait=0)))
-        distrilock.locked("a", wait=0)(lambda: hand_on(distrilock.current()))()
-        self.assertTrue(distrilock.once("a", for_key="k", wait=0).run(hand_on))
-        self.assertFalse(self.is_locked())
-
-    def test_one_receiver_works_at_a_time(self) -> None:
-        """Nor may the giver begin a further block meanwhile."""
-        with distrilock.lock("a") as held:
-            working = self.pool.submit(in_a_statement, held, self.work)
-            self.begun.wait(TIMEOUT)
-            self.assertRaisesRegex(LostError, IN_USE, self.pool.submit(in_a_statement, held, self.fail).result, TIMEOUT)
-            self.assertRaisesRegex(LostError, IN_USE, in_a_statement, held, self.fail)
-        self.assertTrue(self.is_locked())
-        self.assertRaisesRegex(LostError, IN_USE, in_a_statement, held, self.fail)
-        self.may_end.set()
-        working.result(TIMEOUT)
-        self.assertFalse(self.is_locked())
-
-    def test_a_lock_that_was_stored_first_is_shared(self) -> None:
-        """The thread that has acquired it is one of the two, and may have it from a cache."""
-        shared = distrilock.lock("a")
-        with shared:
-            call = self.pool.submit(in_a_statement, shared, self.fail)
-            self.assertRaisesRegex(LostError, IN_USE, call.result, TIMEOUT)
-
-        @functools.cache
-        def cached() -> distrilock.Held:
-            return distrilock.lock("a")
-
-        with cached():
-            call = self.pool.submit(in_a_statement, cached(), self.fail)
-            self.assertRaisesRegex(LostError, IN_USE, call.result, TIMEOUT)
-
-    def test_a_block_may_begin_inside_that_of_a_blocking_context_manager(self) -> None:
-        held = distrilock.lock("a")
-
-        @contextlib.contextmanager
-        def by_generator() -> Iterator[None]:
-            with held:
-                yield
-
-        class ByMethods:
-            def __enter__(self) -> None:
-                held.__enter__()
-
-            def __exit__(self, *_: object) -> None:
-                held.__exit__(None, None, None)
-
-        with by_generator():
-            in_a_statement(held, held.verify)
-            held.verify()
-        held = distrilock.lock("a", wait=0)
-        with ByMethods():
-            in_a_statement(held, held.verify)
-            held.verify()
-        self.assertFalse(self.is_locked())
-
-    async def test_an_inner_block_leaves_the_lock_to_a_stack(self) -> None:
-        with ExitStack() as stack:
-            held = stack.enter_context(distrilock.lock("a"))
-            in_a_statement(held, list)
-            moved = stack.pop_all()
-        with moved:
-            in_a_statement(held, list)
-            held.verify()
-        async with AsyncExitStack() as tasks_stack:
-            async with await tasks_stack.enter_async_context(aio.lock("a", wait=0)) as tasks_held:
-                pass
-            await tasks_held.verify()
-        self.assertFalse(self.is_locked())
-
-    def test_a_stack_that_is_dropped_leaves_the_release_to_the_receiver(self) -> None:
-        """The receiver's block begins after `pop_all()`, or has even ended before."""
-        for receiver in in_a_statement, in_a_stack:
-            with ExitStack() as stack:
-                held = stack.enter_context(distrilock.lock("a"))
-                stack.pop_all()
-            self.pool.submit(receiver, held, held.verify).result(TIMEOUT)
-            self.assertFalse(self.is_locked())
-        with ExitStack() as stack:
-            held = stack.enter_context(distrilock.lock("a"))
-            self.pool.submit(in_a_statement, held, held.verify).result(TIMEOUT)
-            stack.pop_all()
-        self.assertEqual(held.valid_for, 0)
-        eventually("it is free", lambda: not self.is_locked())
-
-    def test_a_stack_that_is_dropped_keeps_a_lock_that_it_has_not_handed_on(self) -> None:
-        with ExitStack() as stack:
-            held = stack.enter_context(distrilock.lock("a"))
-            in_a_statement(held, list)
-            stack.pop_all()
-        in_a_statement(held, held.verify)
-        self.assertFalse(self.is_locked())
-
-    def test_a_giver_that_ends_first_learns_of_a_loss(self) -> None:
-        with self.assertRaises(LostError), distrilock.Client() as client, client.lock("a") as held:
-            working = self.pool.submit(in_a_statement, held, self.work)
-            self.begun.wait(TIMEOUT)
-            client.close()
-        self.may_end.set()
-        self.assertRaises(LostError, working.result, TIMEOUT)
-
-    async def test_the_block_that_acquires_may_hand_its_lock_to_a_task(self) -> None:
-        async def receive() -> None:
-            async with held:
-                await held.verify()
-
-        async with aio.lock("a") as held:
-            await asyncio.wait_for(asyncio.create_task(receive()), TIMEOUT)
-            await held.verify()
-        self.assertFalse(self.is_locked())
-
-    async def test_a_loss_cancels_both_giver_and_receiver(self) -> None:
-        """Neither awaits the other."""
-
-        async def receive() -> None:
-            async with held:
-                self.kick()
-                await asyncio.sleep(TIMEOUT)
-                self.fail()
-
-        with self.assertRaises(RevokedError):
-            async with aio.lock("a") as held:
-                receiving = asyncio.create_task(receive())
-                await asyncio.sleep(TIMEOUT)
-                self.fail()
-        with self.assertRaises(RevokedError):
-            await receiving
-        self.assertFalse(self.is_locked())
 
 
 if __name__ == "__main__":
