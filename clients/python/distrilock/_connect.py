@@ -236,8 +236,10 @@ def client_info(name: Optional[str], note: Optional[str]) -> Dict[str, object]:
     """The fields of hello that describe this process. Arguments of its command are left out: they
     may contain secrets."""
     try:
-        import pwd
+        with _forks.held_off():
+            import pwd
 
+        # This may wait for a directory server, so it must not hold a fork off.
         user = pwd.getpwuid(os.geteuid()).pw_name
     except (ImportError, KeyError):  # another system, or a user without a name
         user = ""
@@ -456,8 +458,8 @@ def _open_tcp(server: Server, within: float, attempt: Attempt) -> socket.socket:
     failure = OSError("the host has no address")
     # As text, the name would need a codec, which cannot be loaded any more when Python ends.
     host = server.host.encode() if server.host.isascii() else server.host
-    with _forks.held_off():
-        found = socket.getaddrinfo(host, server.port, type=socket.SOCK_STREAM)
+    # This may wait for a name server, so it must not hold a fork off.
+    found = socket.getaddrinfo(host, server.port, type=socket.SOCK_STREAM)
     for family, kind, protocol, _, address in found:
         try:
             return _connected(attempt.new_socket(family, kind, protocol), address, within / len(found))

@@ -1,11 +1,14 @@
 """Keeps forks apart from the steps of connecting that a child could not recover from.
 
-A child has only the thread that forked. A mutex that another thread held, in an import, the resolver
+A child has only the thread that forked. A mutex that another thread held, in an import
 or OpenSSL, stays locked there for ever. And the child closes only the sockets that are registered
 already, so any other one would keep its parent's locks after the parent's death.
 
 Steps and forks take turns in the order of their arrival, so neither starves the other. That needs no
-mutex, so signal handlers and destructors can connect and fork too. No step waits for the daemon."""
+mutex, so signal handlers and destructors can connect and fork too.
+
+No step may wait for the network, as a lookup of a host or a user does. Python discards an exception
+in a fork's hook, so a fork that waits there loses the exception of SIGTERM or Ctrl-C."""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from enum import Enum, auto
 from itertools import takewhile
 from typing import Dict, Iterator
 
-#: For how many seconds a step or a fork holds up others. A name server or a file may take longer.
+#: For how many seconds a step or a fork holds up others. A file may take longer.
 TURN_MAX = 2.0
 
 

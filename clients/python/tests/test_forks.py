@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pwd
 import socket
 import ssl
 import tempfile
@@ -61,7 +62,6 @@ class ForksTest(unittest.TestCase):
         secure = f"tls://{daemon.process.stdout.readline().split()[1]}"
         steps: List[Any] = [
             (secure, _config, "read"),
-            (secure, socket, "getaddrinfo"),
             (daemon.server, _connect.Attempt, "uses"),
             (secure, ssl.SSLContext, "wrap_socket"),
             (secure, ssl.SSLSocket, "do_handshake"),
@@ -87,6 +87,24 @@ class ForksTest(unittest.TestCase):
             is_whole = in_a_fork(lambda: not mutex.locked())
             connecting.result(TIMEOUT).close()
         return is_whole
+
+    def test_a_lookup_holds_up_no_fork(self) -> None:
+        """A lookup of a host or a user may wait for the network."""
+        turns: List[int] = []
+
+        def fail(*_: object, **__: object) -> None:
+            turns.append(len(_forks._turns))
+            raise socket.gaierror()
+
+        user = pwd.getpwuid(0)
+
+        def find(_: int) -> object:
+            turns.append(len(_forks._turns))
+            return user
+
+        with mock.patch.object(socket, "getaddrinfo", fail), mock.patch.object(pwd, "getpwuid", find):
+            self.assertRaises(distrilock.ConnectError, distrilock.Client, "tcp://127.0.0.1:1")
+        self.assertEqual(set(turns), {0})
 
     def test_a_silent_server_holds_up_no_fork(self) -> None:
         for scheme in "tcp", "tls":
