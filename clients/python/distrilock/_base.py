@@ -424,7 +424,7 @@ class BaseHeld:
         locks."""
         end = self._blocks.end()
         is_success = error is None or isinstance(error, SystemExit) and error.code in (None, 0)
-        if end is End.TOO_LATE and is_success:
+        if end is End.TOO_LATE and is_success and not self._connection.is_forked():
             raise self._misuse("was released by the end of another `with` block", is_task)
         return end
 

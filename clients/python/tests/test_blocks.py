@@ -168,6 +168,13 @@ class BlocksTest(unittest.IsolatedAsyncioTestCase):
             async with AsyncExitStack() as tasks_stack, await tasks_stack.enter_async_context(aio.lock("a")):
                 pass
 
+    def test_a_stack_that_was_taken_over_ends_without_an_error_in_a_fork(self) -> None:
+        with ExitStack() as stack:
+            held = stack.enter_context(distrilock.lock("a"))
+            in_a_statement(held, list)
+            with mock.patch.object(held._connection, "is_forked", return_value=True):
+                stack.close()
+
     async def test_no_block_begins_on_a_lost_lock(self) -> None:
         """The next holder need not wait for the stop time."""
         held = distrilock.lock("a")
