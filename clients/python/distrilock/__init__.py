@@ -52,7 +52,7 @@ from ._settings import Change, Configured
 from ._watch import Watch
 from ._changes import Changes
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 __all__ = [
     "AlreadyHeldError",
