@@ -195,6 +195,29 @@ fn the_terminal_on_demand() {
     keyboard.shows(PROMPT, 2);
 }
 
+/// A script starts two runs side by side, and both ask a question. The second asks while the first
+/// has the terminal, and gets its answer afterwards.
+#[test]
+fn parallel_runs_take_turns_at_the_terminal() {
+    let daemon = Daemon::start();
+    let mut keyboard = Keyboard::with_shell(&daemon.tcp());
+    keyboard.press("export D ASK='read a < /dev/tty; echo got $a'; ");
+    keyboard.press(r#"sh -c '$D run x sh -c "$ASK" & $D run y sh -c "sleep 1001; $ASK" & wait'"#);
+    keyboard.press("\n");
+    let first = keyboard.waits_for("sh -c read");
+    eventually("the first has the terminal", || stat(first).0 == stat(first).1);
+    kill(keyboard.waits_for("sleep 1001"), Signal::SIGKILL).unwrap();
+    let second_run = keyboard.waits_for(&format!("{DISTRILOCK} run y"));
+    eventually("the second has stopped", || stat(second_run).2 == "T");
+    keyboard.press("one\n");
+    keyboard.shows("got one", 1);
+    keyboard.press("two\n");
+    keyboard.shows("got two", 1);
+    keyboard.shows(PROMPT, 2);
+    let mut other = V1::connect(&daemon.tcp());
+    assert!(other.gets("x") && other.gets("y"));
+}
+
 /// In a pipeline, a script asks a question behind a wrapper that blocks the terminal's signals and
 /// stops itself after its child, as runuser(1) does. The wrapper is CMD, or a command of CMD.
 #[test]

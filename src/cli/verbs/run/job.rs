@@ -11,6 +11,7 @@
 //! | `fg` continues the user's job | [`Job::resume`] | CMD gets the terminal, and continues |
 //! | somebody continues CMD directly | [`Job::continue_user_job`] | the user's job continues |
 //! | CMD reads in a pipeline | [`Job::stopped`] | CMD's group gets the terminal |
+//! | the user's job gets back what CMD lacks | [`Job::offer_terminal`] | the same |
 //! | CMD ends | [`Job::ended`] | the user's job gets the terminal back, and any Ctrl-C |
 //!
 //! `Job` also remembers which processes have been asked to end ([`Reached`]), since many programs
@@ -75,6 +76,16 @@ struct EndRequest {
 enum StoppedAlong {
     Launcher,
     UserGroup,
+}
+
+/// What becomes of a CMD that has stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AfterStop {
+    /// It has got the terminal that it lacked.
+    Continues,
+    /// It lacks the terminal, and so does the user's job.
+    AwaitsTerminal,
+    AwaitsUser,
 }
 
 /// Whether the user has pressed Ctrl-C. The key reaches only the group that has the terminal.
@@ -363,11 +374,10 @@ impl Job {
 
     /// CMD has stopped. If it wants the terminal and the user's job has it, CMD gets it and
     /// continues; otherwise the user's job stops, too.
-    pub(super) fn stopped(&mut self, signal: Signal) {
-        if self.terminal_of(self.user_job.group).is_some() && terminal::is_wanted_by(self.pid, signal) {
-            terminal::wait_until_stopped(self.pid);
-            self.placement = Placement::Foreground;
-            return self.resume();
+    pub(super) fn stopped(&mut self, signal: Signal) -> AfterStop {
+        let wants_terminal = self.terminal.is_some() && terminal::is_wanted_by(self.pid, signal);
+        if wants_terminal && self.offer_terminal() {
+            return AfterStop::Continues;
         }
         if self.terminal_of(self.pid).is_some() {
             // After Ctrl-Z, the shell's `fg` or `bg` continues the user's whole group. But whoever
@@ -380,13 +390,28 @@ impl Job {
             // user's job.
             self.give_back_terminal();
             let _ = killpg(self.user_job.group, Signal::SIGTSTP);
-        } else {
-            // CMD's group does not have the terminal, so the user's group has missed no Ctrl-Z.
-            // Only the launcher stops, so that its parent sees the stop.
-            self.stopped_along = Some(StoppedAlong::Launcher);
-            self.placement = Placement::Background;
-            let _ = kill(self.user_job.launcher, Signal::SIGTSTP);
+            return AfterStop::AwaitsUser;
         }
+        // CMD's group does not have the terminal, so the user's group has missed no Ctrl-Z. Only
+        // the launcher stops, so that its parent sees the stop.
+        self.stopped_along = Some(StoppedAlong::Launcher);
+        self.placement = Placement::Background;
+        let _ = kill(self.user_job.launcher, Signal::SIGTSTP);
+        if wants_terminal { AfterStop::AwaitsTerminal } else { AfterStop::AwaitsUser }
+    }
+
+    /// CMD is stopped for lack of the terminal. If the user's job has that, CMD gets it and
+    /// continues, and this returns true. What has stopped along with CMD is left to
+    /// [`Job::continue_user_job`].
+    pub(super) fn offer_terminal(&mut self) -> bool {
+        if self.terminal_of(self.user_job.group).is_none() {
+            return false;
+        }
+        terminal::wait_until_stopped(self.pid);
+        self.placement = Placement::Foreground;
+        self.give_terminal();
+        self.signal(Signal::SIGCONT);
+        true
     }
 
     /// CMD runs again or has ended. Continues what has stopped along with it, and returns whether

@@ -120,6 +120,8 @@ pub(super) enum Timer {
     Echo,
     /// The launcher has not answered since it was last continued.
     WakeLauncher,
+    /// CMD has stopped for lack of the terminal, which may have come back to the user's job.
+    Terminal,
     /// `--kill-after`, from a signal that `--signal-once` has held back.
     SignalOnce,
     /// What a failed CMD has left behind under `elect` has had its time.
@@ -139,6 +141,8 @@ pub(super) enum Action {
     ForwardNow(Signal),
     /// Continue the launcher once more. It had stopped along with CMD, which runs again.
     WakeLauncher,
+    /// Give CMD the terminal that it waits for, if the user's job has it now.
+    OfferTerminal,
     /// Print the loss, and send the signal of `--on-lost`.
     AnnounceLoss(LostError),
     /// Start to count the time until others may get the lock.
@@ -169,7 +173,7 @@ impl Phase {
     /// The timers that count in this phase, the most urgent first.
     pub(super) fn timers(self, facts: Facts, options: &RunOptions) -> &'static [Timer] {
         match self {
-            Self::Running => &[Timer::MaxHold, Timer::Echo, Timer::WakeLauncher, Timer::SignalOnce],
+            Self::Running => &[Timer::MaxHold, Timer::Echo, Timer::WakeLauncher, Timer::Terminal, Timer::SignalOnce],
             // `--max-hold` counts only for processes that need the lock. With `-o`, none do.
             Self::MinHold(_) if facts.has_processes && !options.close => &[Timer::MinHold, Timer::MaxHold],
             Self::MinHold(_) => &[Timer::MinHold],
@@ -196,6 +200,7 @@ impl Phase {
                 (Self::Stopping(Outcome::from_status(status::TOO_LONG)), vec![TOO_LONG, Action::Terminate])
             }
             (Self::Running, Elapsed(Timer::WakeLauncher)) => stay(vec![Action::WakeLauncher]),
+            (Self::Running, Elapsed(Timer::Terminal)) => stay(vec![Action::OfferTerminal]),
             (Self::Running, Elapsed(Timer::SignalOnce)) => stay(vec![NOT_ENDED, Action::Kill]),
             (Self::Running, CmdEnded(end)) => {
                 (Self::Confirming(end), vec![Action::Confirm { asks_daemon: end.status() == status::DONE }])
