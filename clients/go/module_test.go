@@ -23,7 +23,7 @@ git config --global --add "url.file://$PWD/distrilock.insteadOf" https://git.inv
 git config --global --add "url.file://$PWD/distrilock.insteadOf" https://git.invalid/Some/locks.git
 git init -q distrilock
 cd distrilock
-tar -C "$PROJECT" --exclude node_modules --exclude '.*_cache' -c Cargo.toml SECURITY.md README.md clients debian docs packaging systemd | tar -x
+tar -C "$PROJECT" --exclude node_modules --exclude '.*_cache' -c Cargo.toml SECURITY.md README.md clients crates debian docs packaging systemd | tar -x
 sed -i "s|^HOMEPAGE=.*|HOMEPAGE=https://git.invalid/Some/locks.git|" packaging/addresses
 packaging/readdress
 git add Cargo.toml clients/go
