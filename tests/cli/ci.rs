@@ -127,7 +127,11 @@ fn a_job_whose_shell_ends_just_after_the_grant_never_starts() {
         let mut shell = step(&daemon, "($D run --ci x echo ran; :); :");
         shell.env(mark, "true");
         let job = Running::start(shell);
-        eventually("it is granted", || peek(&daemon)["locked"] == true);
+        let sleeps = |pid| fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| stat.contains(") S "));
+        eventually("it is granted, and CMD waits at its gate", || {
+            job.tree.processes().into_iter().any(|(pid, line)| line.contains(" run:start ") && sleeps(pid))
+        });
+        assert_eq!(peek(&daemon)["locked"], true);
         job.signal(Signal::SIGKILL);
         job.tree.goes();
         assert_eq!(job.out(), "");
