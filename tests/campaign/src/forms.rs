@@ -68,12 +68,14 @@ pub(crate) fn choose(lab: &Lab, random: &mut Rng, one_in: u8, fits: impl Fn(Form
     random.choice(possible.collect::<Vec<_>>())
 }
 
-/// Notes which joiners have warned that their success is not recorded. That is done at the end of
+/// Notes which joiners have warned that their success does not count. That is done at the end of
 /// the campaign, since `run` may exit before its guard has written the warning.
 pub(crate) fn read_warnings(lab: &Lab, history: &mut History) {
     for run in history.jobs.iter_mut().filter(|run| matches!(run.plan.combination, Combination::Join(_))) {
         let log = fs::read(lab.scratch.path(&format!("{}.log", run.plan.order.note))).unwrap_or_default();
-        run.is_unrecorded = String::from_utf8_lossy(&log).contains("it is not recorded that the command succeeded");
+        let log = String::from_utf8_lossy(&log);
+        run.is_unrecorded = log.contains("it is not recorded that the command succeeded");
+        run.counts_as_failed = log.contains("this run counts as failed");
     }
 }
 

@@ -61,6 +61,8 @@ pub(crate) struct Record {
     pub(crate) done: Option<Micros>,
     /// Whether `run` has warned that its success is not recorded.
     pub(crate) is_unrecorded: bool,
+    /// Whether `run` has warned that it counts as failed, although its command exited with 0.
+    pub(crate) counts_as_failed: bool,
     pub(crate) ended: Option<(Micros, Outcome)>,
     pub(crate) error: String,
     pub(crate) refusal: Option<Refusal>,
@@ -86,6 +88,7 @@ impl Record {
             told: None,
             done: None,
             is_unrecorded: false,
+            counts_as_failed: false,
             ended: None,
             error: String::new(),
             refusal: None,

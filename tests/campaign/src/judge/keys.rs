@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Rule, Verdict};
 use crate::combination::Combination;
+use crate::faults::Fault;
 use crate::witness::{History, Outcome, Record};
 
 pub(super) fn check(history: &History, verdict: &mut Verdict) {
@@ -30,11 +31,19 @@ pub(super) fn check(history: &History, verdict: &mut Verdict) {
 }
 
 fn has_served(run: &Record) -> bool {
-    run.outcome() == Some(Outcome::Ok) && !run.is_unrecorded
+    run.outcome() == Some(Outcome::Ok) && !run.is_unrecorded && !is_interrupted(run)
+}
+
+/// A command that exits with status 0 after SIGTERM has not served its key, and `run` warns of it.
+fn is_interrupted(run: &Record) -> bool {
+    run.counts_as_failed && run.fault.is_some_and(|(_, fault)| fault == Fault::TermRun)
 }
 
 /// A success may be recorded although its `run` is killed, or gets no reply. Work that was stopped
 /// for a loss is no success, whatever its status.
 fn may_have_served(run: &Record) -> bool {
+    if is_interrupted(run) {
+        return false;
+    }
     run.told.is_none() || run.fault.is_some_and(|(_, fault)| fault.signals_the_holder())
 }

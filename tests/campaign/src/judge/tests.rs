@@ -190,6 +190,17 @@ fn the_work_of_a_key_succeeds_once_unless_run_has_warned() {
 }
 
 #[test]
+fn an_interrupted_run_serves_no_key() {
+    let warned = || with(joiner(1, job(0, 0, 100)), |job| job.counts_as_failed = true);
+    let interrupted = || with(warned(), |job| job.fault = Some((50 * MS, Fault::TermRun)));
+    let second = || joiner(1, job(0, 200, 300));
+    assert_eq!(broken([interrupted(), second()]), []);
+    assert_eq!(broken([warned(), second()]), [Rule::OnceForKey]);
+    let skipped = joiner(1, with(job(0, 500, 500), |job| job.steps.clear()));
+    assert_eq!(broken([interrupted(), skipped, job(0, 2000, 2100)]), [Rule::JoinersAwaitSuccess]);
+}
+
+#[test]
 fn a_joiner_succeeds_only_after_a_success_for_its_key() {
     let after = |run: Record| {
         let skipped = joiner(1, with(job(0, 500, 500), |job| job.steps.clear()));
