@@ -114,7 +114,8 @@ def play_in_rust(number: int, step: Step, program: weave.Program, failures: Path
     failure = check.measure()
     if failure is not None:
         return "ERROR", [f"{name} fails without the mutation", *described(failure, failures, "none")]
-    # It is played even if it seems out of reach: a daemon with a limit of file sizes cannot note what it reaches.
+    # It is played even if it seems out of reach: a daemon with a limit of file sizes cannot note
+    # what it reaches.
     verdict, lines = judge(number, check, failures)
     if verdict == "SURVIVED" and number not in check.reaches:
         lines.append("the test does not seem to reach it")
