@@ -49,6 +49,8 @@ def make_certificates(programs: Path, folder: Path, hosts: int) -> list[ssl.SSLC
         context.verify_mode = ssl.CERT_NONE
         context.load_cert_chain(folder / f"{name}.pem", folder / f"{name}.key")
         context.set_alpn_protocols(["distrilock"])
+        # The command prefers this curve, whatever the host's settings for OpenSSL say.
+        context.set_ecdh_curve("X25519")
         return context
 
     first = make(0, "--daemon", "localhost")

@@ -169,6 +169,7 @@ impl SeenClients {
         }
         let records: Vec<Record> = {
             let mut table = locked(&self.0);
+            table.retain(|_, sighting| !is_forgotten(sighting.validity));
             trim(&mut table);
             table.values().map(Sighting::record).collect()
         };
@@ -198,12 +199,10 @@ impl SeenClients {
     }
 }
 
-/// Drops the certificates that expired long ago, and keeps the table within its limit. Those that
-/// are not admitted are evicted first, since nobody is warned of them. Expired ones follow, the
-/// oldest first. After them goes the one that lasts longest: its client has the most time to come
-/// back and be noted again.
+/// Keeps the table within its limit. The certificates that are not admitted are evicted first,
+/// since nobody is warned of them. Expired ones follow, the oldest first. After them goes the one
+/// that lasts longest: its client has the most time to come back and be noted again.
 fn trim(table: &mut BTreeMap<Box<str>, Sighting>) {
-    table.retain(|_, sighting| !is_forgotten(sighting.validity));
     while table.len() > CERTIFICATES_MAX {
         let mut chosen = table.iter().find(|(_, sighting)| !sighting.is_admitted);
         if chosen.is_none() {
