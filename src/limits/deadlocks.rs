@@ -2,7 +2,7 @@
 //! other. It learns of the sessions of other daemons from their [boards](super::boards). Those lag
 //! behind, so such a cycle has to last for a while before a request is refused.
 
-use super::boards::BOARD_LOCKS_MAX;
+use super::boards::{BOARD_EVERY_MS, BOARD_LOCKS_MAX};
 
 /// How long the deadlock detector waits before it searches, in milliseconds: sessions that begin to
 /// wait one after the other cause one search. Nobody who waits for good notices such a delay.
@@ -32,14 +32,18 @@ pub(crate) const DEADLOCK_IDLE_ROUND_MS: u64 = 5000;
 pub(crate) const DEADLOCK_CONFIRM_MS: u64 = 4000;
 
 /// After how long a daemon writes its board again while one of its sessions may be part of a cycle:
-/// in every second round of [`BOARD_EVERY_MS`](super::boards::BOARD_EVERY_MS). It lies halfway
-/// between one round and two. Other daemons believe in the cycle only after two more writes.
+/// in every second round of [`BOARD_EVERY_MS`]. It lies halfway between one round and two. Other
+/// daemons believe in the cycle only after two more writes.
 pub(crate) const DEADLOCK_BEAT_MS: u64 = 1500;
 
 /// How long a request may wait for a lock that an enclosing session at this daemon holds but may be
 /// about to release (`Enclosing::is_certain` in `locks::jobs` is false). The request is then
 /// refused as a deadlock.
 pub(crate) const RELEASE_GRACE_MS: u64 = 2000;
+
+/// How long a daemon may take to remove a released lock from its board: one round, and as much
+/// again for a slow write. Until then, a request is not refused for a hold that the board shows.
+pub(crate) const RELEASE_SHOWN_MS: u64 = 2 * BOARD_EVERY_MS;
 
 /// How many searches one reading of the boards gets if requests have the same rank and their order
 /// is unknown (`monitors::deadlocks::ties`). Each such request takes a few. If this many are not

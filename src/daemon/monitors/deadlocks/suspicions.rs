@@ -6,9 +6,9 @@
 //!
 //! - A request waits for a lock that its own job holds at this daemon. This needs no confirmation
 //!   if the job is certain to keep the lock. Otherwise it must last for [`RELEASE_GRACE_MS`].
-//! - A request waits for a lock that its own job holds at another daemon. One further reading of
-//!   the boards must confirm this. It must also last for [`DEADLOCK_CONFIRM_MS`], unless the job is
-//!   certain to keep the lock.
+//! - A request waits for a lock that its own job holds at another daemon. That daemon may not have
+//!   written the release yet, so a reading must still show this after [`RELEASE_SHOWN_MS`]. Unless
+//!   the job is certain to keep the lock, that time is [`DEADLOCK_CONFIRM_MS`].
 //! - Waiting sessions form a cycle. This must last for [`DEADLOCK_CONFIRM_MS`]. If other daemons
 //!   are involved, two further readings must confirm it as well.
 //!
@@ -27,7 +27,7 @@ use super::graph::{Graph, Node};
 use crate::access::{Access, Identity};
 use crate::daemon::locks::jobs::Enclosing;
 use crate::daemon::views::waits::{Party, RemoteWaits, Wait, Waits};
-use crate::limits::{BOARD_FRESH_MS, DEADLOCK_CONFIRM_MS, RELEASE_GRACE_MS};
+use crate::limits::{BOARD_FRESH_MS, DEADLOCK_CONFIRM_MS, RELEASE_GRACE_MS, RELEASE_SHOWN_MS};
 use distrilock_engine::deadlock::{Deadlock, Holder, Selections, can_join, leave_no_room};
 use distrilock_engine::pool::Pools;
 use distrilock_engine::{Asked, DeadlockKind, SessionId, Withdrawal};
@@ -93,8 +93,10 @@ impl Suspicion {
         }
     }
 
-    fn is_confirmed(&self, proof: Proof, now_ms: u64) -> bool {
-        let has_lasted = now_ms >= self.since_ms + proof.lasts_ms;
+    fn is_confirmed(&self, proof: Proof, evidence: &Evidence<'_>) -> bool {
+        // Boards show only that it has lasted until they were read.
+        let age_ms = if proof.further_readings > 0 { evidence.read_age_ms } else { 0 };
+        let has_lasted = evidence.now_ms >= self.since_ms + proof.lasts_ms + age_ms;
         // The first sighting is no confirmation, hence `>`.
         let was_read_again = self.readings.len() > proof.further_readings;
         let was_written_again = self.writings.values().all(|writings| writings.len() > CONFIRMATIONS);
@@ -184,12 +186,11 @@ impl<'a> Review<'a> {
             let outers: Vec<Node<'_>> = holds.iter().map(|(outer, _)| graph.node(outer.session)).collect();
             let is_remote = outers.iter().any(|outer| outer.board.is_some());
             // An enclosing session that is not certain to keep its locks gets time to release them.
-            let lasts_ms = if is_certain {
-                0
-            } else if is_remote {
-                DEADLOCK_CONFIRM_MS
-            } else {
-                RELEASE_GRACE_MS
+            let lasts_ms = match (is_certain, is_remote) {
+                (true, false) => 0,
+                (true, true) => RELEASE_SHOWN_MS,
+                (false, false) => RELEASE_GRACE_MS,
+                (false, true) => DEADLOCK_CONFIRM_MS,
             };
             let proof = Proof { lasts_ms, further_readings: usize::from(is_remote) };
             let is_confirmed = self.record(Subject::OwnJob { session, request: wait.request.0 }, &outers, proof);
@@ -274,7 +275,7 @@ impl<'a> Review<'a> {
             _ => Suspicion { parties, since_ms: now_ms, readings: BTreeSet::new(), writings: BTreeMap::new() },
         };
         suspicion.add_sighting(self.evidence.read, nodes);
-        let is_confirmed = suspicion.is_confirmed(proof, now_ms);
+        let is_confirmed = suspicion.is_confirmed(proof, self.evidence);
         self.after.insert(subject, suspicion);
         is_confirmed
     }
@@ -406,7 +407,7 @@ mod tests {
                 pools: &Pools::new(),
                 is_paused: &|_| false,
                 read: Some(begun + Duration::from_millis(ms - ms % read_every_ms)),
-                read_age_ms: 0,
+                read_age_ms: ms % read_every_ms,
                 now_ms: 10_000 + ms,
                 access: &access,
                 identity: &|_| Identity::default(),
@@ -421,6 +422,8 @@ mod tests {
         assert_eq!(refused_within_job_at_ms("all", false, 100), Some(0));
         assert_eq!(refused_within_job_at_ms("some", false, 100), Some(RELEASE_GRACE_MS));
         assert_eq!(refused_within_job_at_ms("some", true, 100), Some(DEADLOCK_CONFIRM_MS));
+        assert_eq!(refused_within_job_at_ms("all", true, 100), Some(RELEASE_SHOWN_MS));
+        assert_eq!(refused_within_job_at_ms("all", true, RELEASE_SHOWN_MS - 100), Some(2 * RELEASE_SHOWN_MS - 200));
         assert_eq!(refused_within_job_at_ms("all", true, 9000), Some(9000));
     }
 }
