@@ -184,6 +184,26 @@ fn once_per_is_not_skipped_for_a_delay() {
     }
 }
 
+/// A scheduled run has lost its connection or its daemon. Its lock is still closed, but that does
+/// not show that the job is running.
+#[test]
+fn the_check_does_not_take_a_delay_for_a_running_job() {
+    for has_crashed in [false, true] {
+        let (one, other) = two();
+        let mut session = holder(&one, 600_000);
+        let begin = json!({"op": "once", "lock": "nightly", "step": "begin", "run": {"every_ms": 86_400_000}});
+        assert_eq!(session.request(begin)["ok"], true);
+        is_shown(&other);
+        assert_eq!(says(&other, &["last-run", "--check"]), "");
+        if has_crashed {
+            one.signal(Signal::SIGKILL);
+        } else {
+            reset(session.into_stream());
+        }
+        eventually("the check tells", || says(&other, &["last-run", "--check"]).starts_with("nightly: unknown: "));
+    }
+}
+
 /// The job's copy of the connection keeps its lock, and has no other right: the job may become
 /// another user.
 #[test]

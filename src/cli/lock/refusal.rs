@@ -28,7 +28,7 @@ const EXPLAINED_WITHIN: Duration = Duration::from_secs(3);
 
 /// The causes of a lock delay after which the holder has lost its lock. With any other cause, the
 /// holder is connected and still works, so the lock is merely busy.
-const AFTER_LOSS: [DelayWord; 2] = [DelayWord::Crash, DelayWord::Connection];
+pub(crate) const AFTER_LOSS: [DelayWord; 2] = [DelayWord::Crash, DelayWord::Connection];
 
 struct BlockedLock {
     name: LockName,

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use crate::base::timeout_scale::stretched;
 use crate::cli::error::CommandError;
 use crate::cli::lock::lists;
+use crate::cli::lock::refusal::AFTER_LOSS;
 use crate::cli::options::names::Names;
 use crate::cli::text::output::json_line;
 use crate::cli::text::sessions;
@@ -185,11 +186,12 @@ async fn query_open_runs(client: &Client, locks: &[LockView]) -> BTreeMap<String
 
 /// Asks whether a lock is held. For a peek the daemon queries the lock's file, unlike for a list.
 async fn query(client: &Client, name: &str) -> LockUse {
-    match client.peek(name).await {
-        Ok(peeked) if peeked.locked => LockUse::Held,
-        Ok(_) => LockUse::Free,
-        Err(_) => LockUse::Unknown,
+    let Ok(peeked) = client.peek_with_delay(name, false).await else { return LockUse::Unknown };
+    // Such a delay keeps the lock closed for a holder that is gone, but may not have stopped.
+    if peeked.delay.is_some_and(|delay| AFTER_LOSS.contains(&delay.cause)) {
+        return LockUse::Unknown;
     }
+    if peeked.inner.locked { LockUse::Held } else { LockUse::Free }
 }
 
 pub(super) async fn retry_while_storage_is_slow<T>(
