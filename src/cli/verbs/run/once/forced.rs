@@ -28,9 +28,9 @@ pub(super) async fn warn_if_failure_is_earlier(client: &Client, schedule: &Sched
     }
     let success = if schedule.run.success && !schedule.run.join { "-success" } else { "" };
     message(&escaped(&format!(
-        "warning: {}: the run that failed was for {failed_key}, but this one counts for {}, whose own run will be \
-         skipped unless you force it too; to repeat only the failed run, replace the job's period with \
-         --once-for{success} {} --late-after {}",
+        "warning: {}: the run that failed was for {failed_key}, but this one counts for {}; if that period's own run \
+         is still to come, it will be skipped unless you force it too; to repeat only the failed run, replace the \
+         job's period with --once-for{success} {} --late-after {}",
         schedule.shown_names,
         period.key,
         shell::word(&failed_key),
