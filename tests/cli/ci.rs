@@ -247,6 +247,29 @@ fn a_cancelled_step_keeps_the_lock_even_with_close() {
     assert_stops_in_peace(&daemon, &job, "TERM");
 }
 
+/// A service that ignores the cancel is not stopping. Under `-o`, it keeps the lock neither by
+/// itself, nor after a step that has cleaned up.
+#[test]
+fn a_service_that_ignores_the_cancel_does_not_keep_the_lock_with_close() {
+    for has_step in [false, true] {
+        let daemon = Daemon::start();
+        let work = if has_step { r#"sh -c "$JOB" & wait"# } else { "echo ready; wait" };
+        let script = format!(r#"exec $D run --ci -o x -c '(trap "" TERM; exec sleep 1001) & {work}'"#);
+        let mut job = Running::start(step(&daemon, &script));
+        job.says("ready");
+        let service = job.tree.waits_for("sleep 1001");
+        job.signal(Signal::SIGTERM);
+        job.end();
+        if has_step {
+            job.says("got TERM");
+            assert_eq!(peek(&daemon)["locked"], true);
+            kill(job.tree.waits_for("sh -c for"), Signal::SIGUSR1).unwrap();
+        }
+        eventually("the lock is free", || peek(&daemon)["locked"] == false);
+        kill(service, Signal::SIGKILL).expect("the service still runs");
+    }
+}
+
 /// The holder of a script's own lock outlives the script for a moment, which is worth no message.
 #[test]
 fn a_script_with_a_lock_of_its_own_ends_in_silence() {

@@ -349,3 +349,14 @@ fn the_holder_keeps_nothing_of_the_script() {
         assert_eq!((run.out.as_str(), run.err.as_str()), ("freed\n", ""), "{script}");
     }
 }
+
+/// A holder keeps its stderr for as long as the script has the same one. If that is the lock's
+/// descriptor, it would free the lock only after its next search.
+#[test]
+fn the_holder_closes_a_stderr_that_is_the_descriptor() {
+    let place = Place::new("sh");
+    let script = place.start("exec 9>file 2>&9; distrilock lock --fd 9 x; echo works; until_exists go");
+    script.says("works");
+    let stderr = format!("/proc/{}/fd/2", script.tree.waits_for("lock-holder "));
+    eventually("it is closed", || !std::fs::read_link(&stderr).is_ok_and(|target| target.ends_with("file")));
+}

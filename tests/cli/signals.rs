@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use distrilock_testing::{
-    DISTRILOCK, Daemon, Keyboard, PROMPT, Running, V1, command, eventually, lacks_program, not_run,
+    DISTRILOCK, Daemon, Keyboard, PROMPT, Running, V1, command, ended, eventually, lacks_program, not_run,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -145,6 +145,21 @@ fn ctrl_z_and_fg() {
     keyboard.shows("status 5", 1);
 }
 
+/// `kill %1` sends SIGTERM and then SIGCONT. If CMD got them in the other order, it would stop
+/// again for lack of the terminal, and never handle the first.
+#[test]
+fn a_suspended_question_ends_at_the_first_kill() {
+    let daemon = Daemon::start();
+    let mut keyboard = Keyboard::with_shell(&daemon.tcp());
+    keyboard.press("$D run x sh -c 'read line'\n");
+    let reader = keyboard.waits_for("sh -c read");
+    keyboard.press("\x1a");
+    keyboard.shows("Stopped", 1);
+    eventually("CMD has stopped", || stat(reader).2 == "T");
+    keyboard.press("kill %1\n");
+    eventually("the lock is free", || V1::connect(&daemon.tcp()).gets("x"));
+}
+
 /// In the background, CMD stops when it reads from the terminal, as every command does; `fg` lets
 /// it read.
 #[test]
@@ -216,6 +231,26 @@ fn parallel_runs_take_turns_at_the_terminal() {
     keyboard.shows(PROMPT, 2);
     let mut other = V1::connect(&daemon.tcp());
     assert!(other.gets("x") && other.gets("y"));
+}
+
+/// A run is kicked while it is stopped for lack of the terminal. No shell would continue it.
+#[test]
+fn a_run_that_awaits_the_terminal_ends_at_a_kick() {
+    let folder = tempfile::tempdir().unwrap();
+    let socket = format!("unix:{}", folder.path().join("socket").display());
+    let daemon = Daemon::setup().tcp("127.0.0.1:0").tcp(&socket).start();
+    let mut keyboard = Keyboard::with_shell(&daemon.tcp());
+    keyboard.press("export D ASK='read a < /dev/tty; echo got $a'; ");
+    keyboard
+        .press(r#"sh -c '$D run x sh -c "$ASK" & $D run y sh -c "sleep 1001; $ASK" </dev/null; echo status $?; wait'"#);
+    keyboard.press("\n");
+    let first = keyboard.waits_for("sh -c read");
+    eventually("the first has the terminal", || stat(first).0 == stat(first).1);
+    kill(keyboard.waits_for("sleep 1001"), Signal::SIGKILL).unwrap();
+    let second_run = keyboard.waits_for(&format!("{DISTRILOCK} run y"));
+    eventually("the second has stopped", || stat(second_run).2 == "T");
+    assert_eq!(ended(command(&socket, &["kick", "y", "--reason", "test"])).code(), 0);
+    keyboard.shows("status 74", 1);
 }
 
 /// In a pipeline, a script asks a question behind a wrapper that blocks the terminal's signals and

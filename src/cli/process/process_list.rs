@@ -353,14 +353,14 @@ impl ProcessHandle {
         };
         let has_awaited_signals = awaits_signals();
         let Ok(status) = read_text(self.file("status")) else { return false };
-        // The file has the caught, ignored, blocked and pending signals as hexadecimal masks.
-        let lacks = |set: &str| {
-            let digits = status.lines().find_map(|line| line.strip_prefix(set)).unwrap_or_default();
-            u64::from_str_radix(digits.trim(), 16).is_ok_and(|mask| mask & (1 << (signal as u32 - 1)) == 0)
-        };
+        let lacks = |set: &str| is_in_signal_set(&status, set, signal) == Some(false);
         // A signal that has just ended such a wait is pending until the process runs.
         let is_awaited = has_awaited_signals || !lacks("ShdPnd:") || awaits_signals();
         !is_awaited && lacks("SigCgt:") && lacks("SigIgn:") && lacks("SigBlk:")
+    }
+
+    pub(crate) fn ignores(self, signal: Signal) -> bool {
+        read_text(self.file("status")).is_ok_and(|status| is_in_signal_set(&status, "SigIgn:", signal) == Some(true))
     }
 
     /// Sends it a signal, unless it has ended.
@@ -368,6 +368,14 @@ impl ProcessHandle {
         let pid = self.pid().ok_or(Errno::ESRCH)?;
         signal_exactly(pid, self.listed, self.found.started, signal)
     }
+}
+
+/// The text of proc_pid_status(5) has the caught, ignored, blocked and pending signals as
+/// hexadecimal masks. Returns `None` if it lacks this `set`.
+pub(crate) fn is_in_signal_set(status: &str, set: &str, signal: Signal) -> Option<bool> {
+    let digits = status.lines().find_map(|line| line.strip_prefix(set))?;
+    let mask = u64::from_str_radix(digits.trim(), 16).ok()?;
+    Some(mask & (1 << (signal as u32 - 1)) != 0)
 }
 
 pub(crate) fn sort_oldest_first(processes: &mut [ProcessHandle]) {

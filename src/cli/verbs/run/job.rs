@@ -81,11 +81,10 @@ enum StoppedAlong {
 /// What becomes of a CMD that has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AfterStop {
-    /// It has got the terminal that it lacked.
-    Continues,
     /// It lacks the terminal, and so does the user's job.
     AwaitsTerminal,
-    AwaitsUser,
+    /// It has got the terminal that it lacked, or waits for the user to continue it.
+    NeedsNothing,
 }
 
 /// Whether the user has pressed Ctrl-C. The key reaches only the group that has the terminal.
@@ -377,7 +376,7 @@ impl Job {
     pub(super) fn stopped(&mut self, signal: Signal) -> AfterStop {
         let wants_terminal = self.terminal.is_some() && terminal::is_wanted_by(self.pid, signal);
         if wants_terminal && self.offer_terminal() {
-            return AfterStop::Continues;
+            return AfterStop::NeedsNothing;
         }
         if self.terminal_of(self.pid).is_some() {
             // After Ctrl-Z, the shell's `fg` or `bg` continues the user's whole group. But whoever
@@ -390,14 +389,14 @@ impl Job {
             // user's job.
             self.give_back_terminal();
             let _ = killpg(self.user_job.group, Signal::SIGTSTP);
-            return AfterStop::AwaitsUser;
+            return AfterStop::NeedsNothing;
         }
         // CMD's group does not have the terminal, so the user's group has missed no Ctrl-Z. Only
         // the launcher stops, so that its parent sees the stop.
         self.stopped_along = Some(StoppedAlong::Launcher);
         self.placement = Placement::Background;
         let _ = kill(self.user_job.launcher, Signal::SIGTSTP);
-        if wants_terminal { AfterStop::AwaitsTerminal } else { AfterStop::AwaitsUser }
+        if wants_terminal { AfterStop::AwaitsTerminal } else { AfterStop::NeedsNothing }
     }
 
     /// CMD is stopped for lack of the terminal. If the user's job has that, CMD gets it and

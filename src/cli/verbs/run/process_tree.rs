@@ -68,6 +68,14 @@ fn is_in(process: ProcessHandle, group: Pid) -> bool {
     process.pid().is_some_and(|pid| getpgid(Some(pid)) == Ok(group))
 }
 
+/// Whether each child of this process ignores the signal. It is false if /proc shows no child.
+/// Other descendants do not count, since we would not learn of their ends.
+pub(super) fn all_children_ignore(signal: Signal) -> bool {
+    let Some(this) = ProcessHandle::this() else { return false };
+    let children = this.children();
+    !children.is_empty() && children.iter().all(|child| child.ignores(signal))
+}
+
 /// Whether this descendant is alive and would have been ended by the signal. If so, the signal
 /// cannot have reached it.
 pub(super) fn would_end(pid: Pid, signal: Signal) -> bool {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, tcgetpgrp, tcsetpgrp};
 
-use crate::cli::process::process_list::{ProcessHandle, read_text};
+use crate::cli::process::process_list::{ProcessHandle, is_in_signal_set, read_text};
 
 /// How long a group may take to stop. The guard attends to nothing else meanwhile.
 const STOP_TIME_MAX: Duration = Duration::from_millis(500);
@@ -95,7 +95,7 @@ impl Status {
     }
 
     fn has(&self, set: &str, signal: Signal) -> bool {
-        u64::from_str_radix(self.field(set), 16).is_ok_and(|mask| mask & (1 << (signal as u32 - 1)) != 0)
+        is_in_signal_set(&self.0, set, signal) == Some(true)
     }
 
     fn awaits_terminal(&self) -> bool {

@@ -92,6 +92,8 @@ pub(super) struct Facts {
     pub(super) holds_lock: bool,
     /// A process of the job is left: CMD itself, or anything that it has started.
     pub(super) has_processes: bool,
+    /// One of those needs the lock. Without `-o`, each does.
+    pub(super) needs_lock: bool,
     /// A signal waits for its echo.
     pub(super) awaits_echo: bool,
     /// The job has had a signal that asks it to end.
@@ -221,17 +223,15 @@ impl Phase {
             // Any other event ends `--min-hold`, even a signal. A loss is left to Kept. Without
             // processes that need the lock, it is not reported: CMD has ended under the lock.
             (Self::Recording(end) | Self::MinHold(end), _) => {
-                // A cancel reaches all of the job, whose steps may clean up for longer than CMD.
-                let waits_for_all = !options.close || (options.ci && facts.is_stopping);
-                if facts.holds_lock && facts.has_processes && waits_for_all {
+                if facts.holds_lock && facts.needs_lock {
                     (Self::Kept, vec![Action::Detach, Action::Report(end, GuardAfterwards::Stays)])
                 } else {
                     (Self::Released, vec![Action::Release, Action::Report(end, GuardAfterwards::Ends)])
                 }
             }
 
-            // The last process has ended, or the lock is lost and `--on-lost` lets the job go on.
-            (Self::Kept, _) if !facts.has_processes || !facts.holds_lock => (Self::Released, vec![Action::Release]),
+            // Nothing needs the lock any more, or it is lost and `--on-lost` lets the job go on.
+            (Self::Kept, _) if !facts.needs_lock || !facts.holds_lock => (Self::Released, vec![Action::Release]),
             // There is no message, since the guard has left the user's streams.
             (Self::Kept, Elapsed(Timer::MaxHold | Timer::Leftovers)) => {
                 (Self::Stopping(Outcome::default()), vec![Action::Terminate])

@@ -10,8 +10,14 @@ use super::super::signal_forwarding::{EchoTime, Source};
 use super::*;
 use crate::cli::options::{CommandLine, Verb};
 
-const WORKING: Facts =
-    Facts { holds_lock: true, has_processes: true, awaits_echo: false, is_stopping: false, is_out_of_time: false };
+const WORKING: Facts = Facts {
+    holds_lock: true,
+    has_processes: true,
+    needs_lock: true,
+    awaits_echo: false,
+    is_stopping: false,
+    is_out_of_time: false,
+};
 const SUCCESS: Ending = Ending::Status(0);
 
 fn options(flags: &str) -> RunOptions {
@@ -62,7 +68,7 @@ fn a_revocation_waits_for_the_signals_of_others() {
 /// A signal ends `--min-hold` with CMD's status, but `fg` and a resized window do not.
 #[test]
 fn a_signal_ends_the_minimum_hold() {
-    let idle = Facts { has_processes: false, ..WORKING };
+    let idle = Facts { has_processes: false, needs_lock: false, ..WORKING };
     let after = |last| {
         play("--min-hold 9", &[Event::CmdEnded(SUCCESS), Event::Progress, Event::Progress, last].map(|it| (it, idle)))
     };
@@ -77,7 +83,7 @@ fn a_signal_ends_the_minimum_hold() {
 /// A report to a launcher that has been killed would fail, and print an error.
 #[test]
 fn a_launcher_that_dies_while_the_job_stops_gets_no_report() {
-    let gone = Facts { has_processes: false, ..WORKING };
+    let gone = Facts { has_processes: false, needs_lock: false, ..WORKING };
     let steps = [(Event::Elapsed(Timer::MaxHold), WORKING), (Event::LauncherDied, WORKING), (Event::Progress, gone)];
     assert_eq!(play("", &steps), [Action::Release]);
 }
@@ -144,7 +150,9 @@ impl World {
         }
         self.is_job_gone |= chance & 1 != 0 && (self.cmd_end.is_some() || self.is_killed);
         self.is_out_of_time |= chance & 2 != 0 && self.has_stop_time;
-        let facts = Facts { awaits_echo: chance & 4 != 0, is_stopping: chance & 8 != 0, ..self.facts() };
+        let is_stopping = chance & 8 != 0;
+        let needs_lock = !self.is_job_gone && (!options.close || (options.ci && is_stopping));
+        let facts = Facts { needs_lock, awaits_echo: chance & 4 != 0, is_stopping, ..self.facts() };
         let (next, actions) = phase.step(event.clone(), facts, options);
         self.performing = actions.last().map(|last| matches!(last, Action::Confirm { .. }));
         actions.into_iter().try_for_each(|action| self.perform(action, options))?;
