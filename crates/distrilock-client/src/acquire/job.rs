@@ -280,7 +280,9 @@ struct Process {
 impl Process {
     /// See proc_pid_stat(5). The name of a process can contain anything.
     fn read(pid: u32) -> Option<Self> {
-        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+        // The main thread's file has the same fields. Under qemu's user mode, /proc/PID/stat of
+        // this process is made up, and lacks the process group and the session.
+        let stat = fs::read(format!("/proc/{pid}/task/{pid}/stat")).ok()?;
         let stat = String::from_utf8_lossy(&stat);
         let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
         let fields: Vec<&str> = fields.split_whitespace().collect();
