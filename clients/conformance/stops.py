@@ -6,6 +6,7 @@ a success only if the program has learnt of it from none."""
 from __future__ import annotations
 
 from delay import DELAY_MS, LOST, REVOKE
+from functions import Script
 from scripted import Daemon, Message, Peer, reply
 from stage import Stage
 
@@ -100,6 +101,30 @@ def a_stop_is_seen_before_the_other_connection_has_it(stage: Stage) -> None:
     stage.client.answer("lost")
 
 
+def a_run_has_failed_if_a_stop_is_seen_before_its_connection_has_it(stage: Stage) -> None:
+    """The function of a scheduled job may have ended early for that, so it must not be recorded as a
+    success. The revocation comes only before the next reply."""
+    stage.client.needs("once")
+    _begin(stage, watch="listen")
+    outer = stage.peer
+    daemon = stage.listen(lock_delay_ms=DELAY_MS, directory_id="d-1", once=True)
+    stage.client.tell("once", server=daemon.server, locks=["a"], key="v42", join=True, blind=True)
+    stage.peer = daemon.accept()
+    script = Script(stage)
+
+    def revoke_first(request: Message) -> None:
+        stage.peer.say(REVOKE, LOST)
+        stage.peer.no(request, "lost")
+
+    script.answers["verify"] = revoke_first
+    with stage.answering(script):
+        stage.client.answer("working")
+        _stop(outer, 0)
+        stage.client.lost(id=0)
+        stage.client.do("finish", "lost")
+    assert script.last_steps() == [("end", "a", 1)], script.requests
+
+
 def a_stop_says_nothing_about_other_daemons(stage: Stage) -> None:
     """The program has seen one daemon stop. Another daemon of that directory stops unseen, and so
     does the next process of the first."""
@@ -157,6 +182,7 @@ SCENARIOS = [
     a_stop_is_seen_on_a_lock_that_is_released,
     a_stop_is_seen_on_another_connection,
     a_stop_is_seen_before_the_other_connection_has_it,
+    a_run_has_failed_if_a_stop_is_seen_before_its_connection_has_it,
     a_stop_says_nothing_about_other_daemons,
     a_replacement_is_no_stop,
     flags_show_a_stop_in_other_words,

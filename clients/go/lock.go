@@ -126,6 +126,12 @@ func (l *Lock) Err() (err error) {
 
 // mayBeCutShort reports whether the lock is gone, other than by a stop that nobody has noticed.
 func (l *Lock) mayBeCutShort() (may bool) {
+	var hasSeenStop bool
+	l.connection.with(func(s *session) { hasSeenStop = s.stop.isSeen() })
+	// Another connection may have heard of the stop first. Ours has it before the next reply.
+	if hasSeenStop {
+		_ = l.Verify(context.Background()) // If this finds a loss, so does the rest.
+	}
 	l.connection.with(func(s *session) {
 		isUnnoticedStop := l.claim.isKeptAtStop(s.now) && !l.mayBeAware.Load() && !s.stop.isSeen()
 		may = l.err() != nil && !isUnnoticedStop

@@ -210,6 +210,8 @@ class ScheduledRun {
     let result: T;
     try {
       result = await work(signal, lock, period);
+      // Another connection may have heard of the stop first. Ours has it before the next reply.
+      if (this.#connection.stopNotice.isSeen) await lock.verify().catch(() => {});
       // Work that returns after an abort may have been cut short, unless the daemon only stops, and
       // the program cannot have noticed.
       this.#job.options.signal?.throwIfAborted();

@@ -116,7 +116,8 @@ export function refused(server: string, reply: Message, lock?: string, ofPool = 
   const code = printable(reply.error, "refused");
   const [Kind, remedy] = REFUSALS.get(code) ?? [errors.RefusedError];
   const message = printable(reply.message, "the daemon refuses");
-  const advice = remedy && !(ofPool && code === "mismatch") ? `; ${remedy}` : "";
+  const needsRemedy = remedy && !message.endsWith(remedy) && !(ofPool && code === "mismatch");
+  const advice = needsRemedy ? `; ${remedy}` : "";
   const error = new Kind(`${server}: ${message}${advice} (${code})`, printable(reply.lock) || lock);
   if (error instanceof errors.BusyError) {
     error.paused = flag(reply.paused, message.startsWith("paused by "));

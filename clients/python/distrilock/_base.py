@@ -411,13 +411,17 @@ class BaseHeld:
         if not self._released:
             if self._connection.is_forked():
                 self.check()
-            block = Block(with_frame(), runner)
+            block = Block(with_frame(), runner, self._is_callers())
             begin = self._blocks.begin(block, is_task)
             if begin is Begin.OUTERMOST:
                 self._block = block.frame
             if begin is not Begin.REFUSED:
                 return begin
         raise self._misuse("was released" if self._released else "is in use by another `with` block", is_task)
+
+    def _is_callers(self) -> bool:
+        """Whether the calling thread or task has acquired it."""
+        return is_held_by_thread(self)
 
     def _end_block(self, error: Optional[BaseException], is_task: bool) -> End:
         """Ends a block, and raises LostError if it would succeed although another has released its
@@ -434,12 +438,17 @@ class BaseHeld:
         advice = f"call lock() again for each `with` block, as in `{form}({names}):`"
         return LostError(f"the lock {', '.join(self.names)} {state}; {advice}")
 
+    def _is_stop_seen(self) -> bool:
+        """Whether the program has learnt of the daemon's stop, from any lock."""
+        session = self._connection.session
+        return _stops.is_seen(session.daemon, session.opened)
+
     def _may_be_cut_short(self) -> bool:
         """Whether the locks are lost, other than by a stop of the daemon that nobody has noticed."""
-        lost, session = self._loss(), self._connection.session
+        lost = self._loss()
         if lost is None:
             return False
-        is_noticed = self._is_told or self._has_raised or _stops.is_seen(session.daemon, session.opened)
+        is_noticed = self._is_told or self._has_raised or self._is_stop_seen()
         return is_noticed or not lost._stop or clock() >= self._grant.until
 
     def _report_if_cut_short(self) -> None:
@@ -463,8 +472,7 @@ class BaseHeld:
                 self._is_recycled = True
                 future.add_done_callback(self._client._recycle_or_end if is_awaited else self._client._end)
             self._released = True
-            session = self._connection.session
-            self._has_seen_stop = _stops.is_seen(session.daemon, session.opened)
+            self._has_seen_stop = self._is_stop_seen()
             self._grant.is_unaware = not (self._is_told or self._has_raised or self._has_seen_stop)
             self._connection.release(self._grant, future)
             # If a signal interrupts this before, the destructor does it again.

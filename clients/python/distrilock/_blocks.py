@@ -15,12 +15,17 @@ from enum import Enum, auto
 from types import FrameType
 from typing import List, NamedTuple, Optional
 
+#: The flags of code that can be left and continued.
+RESUMABLE = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
+
 
 class Block(NamedTuple):
     #: The frame of its `with` statement; None if it was entered by name.
     frame: Optional[FrameType]
     #: The id of its thread or task.
     runner: int
+    #: Whether that has acquired the lock.
+    has_acquired: bool
 
 
 class Begin(Enum):
@@ -60,14 +65,14 @@ class Blocks:
             latest = self._open[-1]
             is_same_runner = latest.runner == block.runner
             if self._open[0].frame is None:
-                # The ExitStacks of two threads or tasks are sharing it.
-                if block.frame is None and not is_same_runner:
+                # Only the one that has acquired the lock hands it on from one ExitStack to another.
+                # Otherwise two threads or tasks are sharing it.
+                if block.frame is None and not is_same_runner and not latest.has_acquired:
                     return Begin.REFUSED
                 self._open = [block]
                 self._is_taken_over = True
                 return Begin.OUTERMOST
-            # The coroutines and generators of one thread take turns inside their blocks.
-            if is_same_runner and (is_task or latest.frame is None or is_on_stack(latest.frame)):
+            if is_same_runner and (is_task or latest.frame is None or is_inside(latest.frame)):
                 self._open.append(block)
                 return Begin.INNER
             return Begin.REFUSED
@@ -115,6 +120,18 @@ def caller() -> Optional[FrameType]:
     while frame and frame.f_globals.get("__package__") == __package__:
         frame = frame.f_back
     return frame
+
+
+def is_inside(block: FrameType) -> bool:
+    """Whether a block that the caller begins lies inside this one of its thread. A generator may
+    have yielded the lock, as in a @contextmanager. But coroutines and generators take turns, so two
+    of those would work beside each other."""
+    if is_on_stack(block):
+        return True
+    frame = caller()
+    while frame and not frame.f_code.co_flags & RESUMABLE:
+        frame = frame.f_back
+    return frame is None and bool(block.f_code.co_flags & inspect.CO_GENERATOR)
 
 
 def is_on_stack(block: Optional[FrameType]) -> bool:

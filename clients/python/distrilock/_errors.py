@@ -254,7 +254,8 @@ def refused(server: str, reply: Mapping[str, Any], of_pool: bool = False) -> Dis
     if word == LostError.word:
         return LostError(f"{server}: {text}", lock)
     kind = _BY_WORD.get(word, RefusedError)
-    remedy = f"; {kind.remedy}" if kind.remedy and not (of_pool and kind is MismatchError) else ""
+    has_remedy = text.endswith(kind.remedy) or (of_pool and kind is MismatchError)
+    remedy = "" if has_remedy else f"; {kind.remedy}"
     error = kind(f"{server}: {text}{remedy} ({word})", lock)
     error.word = word
     if isinstance(error, BusyError):

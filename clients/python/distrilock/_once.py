@@ -189,6 +189,9 @@ class ScheduledRun:
             return
         has_finished = self._exits.is_success(error)
         if self._is_success is None:
+            # Another connection may have heard of a stop first. Ours has it before the next reply.
+            if has_finished and held._is_stop_seen():
+                yield from until(held._verify(), math.inf)
             self._is_success = has_finished and not held._may_be_cut_short()
         is_success = self._is_success
         took_ms = max(_ms_since(self._work_began), 1)

@@ -9,7 +9,7 @@ import tempfile
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from typing import AsyncIterator, Callable, Iterator
 from unittest import mock
 
@@ -127,6 +127,45 @@ class BlocksTest(unittest.IsolatedAsyncioTestCase):
 
         async with holding() as held, held:
             await held.verify()
+
+    def test_a_block_may_begin_inside_that_of_a_blocking_context_manager(self) -> None:
+        @contextmanager
+        def holding() -> Iterator[distrilock.Held]:
+            with distrilock.lock("a") as held:
+                yield held
+
+        with holding() as held:
+            for inner in in_a_statement, in_a_stack:
+                inner(held, held.verify)
+            self.assertIsInstance(self.pool.submit(in_a_statement, held, self.fail).exception(TIMEOUT), LostError)
+            held.verify()
+        self.assertFalse(self.is_locked())
+
+    def test_a_stack_hands_its_lock_on_to_that_of_another_thread(self) -> None:
+        """A third stack would work beside the second."""
+        with ExitStack() as stack:
+            held = stack.enter_context(distrilock.lock("a"))
+            stack.pop_all()
+        working = self.pool.submit(in_a_stack, held, self.work)
+        self.assertTrue(self.begun.wait(TIMEOUT))
+        self.assertIsInstance(self.pool.submit(in_a_stack, held, self.fail).exception(TIMEOUT), LostError)
+        self.may_end.set()
+        working.result(TIMEOUT)
+        self.assertFalse(self.is_locked())
+
+    async def test_a_stack_hands_its_lock_on_to_that_of_another_task(self) -> None:
+        async def in_a_tasks_stack() -> None:
+            async with AsyncExitStack() as own_stack:
+                await own_stack.enter_async_context(held)
+                await held.verify()
+
+        async with AsyncExitStack() as stack:
+            held = await stack.enter_async_context(aio.lock("a"))
+            stack.pop_all()
+        results = await asyncio.gather(in_a_tasks_stack(), in_a_tasks_stack(), return_exceptions=True)
+        self.assertIsNone(results[0])
+        self.assertRegex(str(results[1]), IN_USE)
+        self.assertFalse(self.is_locked())
 
     def test_an_inner_block_leaves_the_lock_to_the_outer_one(self) -> None:
         with distrilock.lock("a") as held:

@@ -638,9 +638,9 @@ class FunctionsTest(unittest.TestCase):
         asyncio.run(main())
 
     def test_a_leader_that_was_ended_does_not_begin(self) -> None:
-        """The lock is granted right after that, and is released again."""
+        """The lock is granted before it looks at the event again, and is released."""
         until = threading.Event()
-        with ThreadPoolExecutor(1) as thread:
+        with ThreadPoolExecutor(1) as thread, mock.patch("distrilock._functions.UNTIL_INTERVAL", TIMEOUT):
             with self.admin.lock("a"):
                 leading = thread.submit(distrilock.lead, "a", self.fail, until=until)
                 eventually("it waits", lambda: self.admin.peek("a").get("waiters"))

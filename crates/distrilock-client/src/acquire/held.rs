@@ -484,7 +484,12 @@ impl Held {
     }
 
     /// The loss that may have cut the work short. [`DaemonStop::Unseen`] is none.
-    pub(crate) fn loss_of_work(&self) -> Option<LostError> {
+    pub(crate) async fn loss_of_work(&self) -> Option<LostError> {
+        // Another connection may have heard of the stop first. Ours has it before the next reply.
+        if self.handle.stop_notice.is_seen() {
+            // If this finds a loss, so does the rest.
+            let _ = self.verify().await;
+        }
         let has_noticed = self.handle.stop_notice.is_seen() || self.has_shown_loss.load(Ordering::Relaxed);
         let is_unaffected = self.handle.shared.with(|session, now| {
             let is_held = session.valid_until(self.grant.key).is_some();

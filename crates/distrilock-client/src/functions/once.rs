@@ -117,7 +117,7 @@ pub(crate) async fn end<T, E>(
     mut outcome: Result<T, OnceError<E>>,
 ) -> Result<T, OnceError<E>> {
     if outcome.is_ok()
-        && let Some(lost) = held.loss_of_work()
+        && let Some(lost) = held.loss_of_work().await
     {
         outcome = Err(OnceError::Lost(lost));
     }
