@@ -153,10 +153,12 @@ fn a_suspended_question_ends_at_the_first_kill() {
     let mut keyboard = Keyboard::with_shell(&daemon.tcp());
     keyboard.press("$D run x sh -c 'read line'\n");
     let reader = keyboard.waits_for("sh -c read");
+    let run = keyboard.waits_for(&format!("{DISTRILOCK} run x"));
     keyboard.press("\x1a");
     keyboard.shows("Stopped", 1);
     eventually("CMD has stopped", || stat(reader).2 == "T");
     keyboard.press("kill %1\n");
+    eventually("the run has ended", || ["", "Z"].contains(&state_of(run).as_str()));
     eventually("the lock is free", || V1::connect(&daemon.tcp()).gets("x"));
 }
 

@@ -411,17 +411,13 @@ class BaseHeld:
         if not self._released:
             if self._connection.is_forked():
                 self.check()
-            block = Block(with_frame(), runner, self._is_callers())
+            block = Block(with_frame(), runner)
             begin = self._blocks.begin(block, is_task)
             if begin is Begin.OUTERMOST:
                 self._block = block.frame
             if begin is not Begin.REFUSED:
                 return begin
         raise self._misuse("was released" if self._released else "is in use by another `with` block", is_task)
-
-    def _is_callers(self) -> bool:
-        """Whether the calling thread or task has acquired it."""
-        return is_held_by_thread(self)
 
     def _end_block(self, error: Optional[BaseException], is_task: bool) -> End:
         """Ends a block, and raises LostError if it would succeed although another has released its

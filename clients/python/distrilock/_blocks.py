@@ -24,8 +24,6 @@ class Block(NamedTuple):
     frame: Optional[FrameType]
     #: The id of its thread or task.
     runner: int
-    #: Whether that has acquired the lock.
-    has_acquired: bool
 
 
 class Begin(Enum):
@@ -65,9 +63,8 @@ class Blocks:
             latest = self._open[-1]
             is_same_runner = latest.runner == block.runner
             if self._open[0].frame is None:
-                # Only the one that has acquired the lock hands it on from one ExitStack to another.
-                # Otherwise two threads or tasks are sharing it.
-                if block.frame is None and not is_same_runner and not latest.has_acquired:
+                # The ExitStacks of two threads or tasks are sharing it.
+                if block.frame is None and not is_same_runner:
                     return Begin.REFUSED
                 self._open = [block]
                 self._is_taken_over = True

@@ -219,9 +219,6 @@ class Held(BaseHeld):
             for future in self._reports(status):
                 await _answer(self._connection, future)
 
-    def _is_callers(self) -> bool:
-        return self._caller is not None and self._caller() is _current_task()
-
     def _may_wait_for_caller(self) -> bool:
         if self._task is None or self._grant in _enclosing.get():
             return True

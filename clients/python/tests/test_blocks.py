@@ -141,31 +141,12 @@ class BlocksTest(unittest.IsolatedAsyncioTestCase):
             held.verify()
         self.assertFalse(self.is_locked())
 
-    def test_a_stack_hands_its_lock_on_to_that_of_another_thread(self) -> None:
-        """A third stack would work beside the second."""
+    def test_a_stack_beside_that_of_the_acquiring_thread_is_refused(self) -> None:
+        """Nothing shows whether the first has handed the lock on."""
         with ExitStack() as stack:
             held = stack.enter_context(distrilock.lock("a"))
-            stack.pop_all()
-        working = self.pool.submit(in_a_stack, held, self.work)
-        self.assertTrue(self.begun.wait(TIMEOUT))
-        self.assertIsInstance(self.pool.submit(in_a_stack, held, self.fail).exception(TIMEOUT), LostError)
-        self.may_end.set()
-        working.result(TIMEOUT)
-        self.assertFalse(self.is_locked())
-
-    async def test_a_stack_hands_its_lock_on_to_that_of_another_task(self) -> None:
-        async def in_a_tasks_stack() -> None:
-            async with AsyncExitStack() as own_stack:
-                await own_stack.enter_async_context(held)
-                await held.verify()
-
-        async with AsyncExitStack() as stack:
-            held = await stack.enter_async_context(aio.lock("a"))
-            stack.pop_all()
-        results = await asyncio.gather(in_a_tasks_stack(), in_a_tasks_stack(), return_exceptions=True)
-        self.assertIsNone(results[0])
-        self.assertRegex(str(results[1]), IN_USE)
-        self.assertFalse(self.is_locked())
+            self.assertRegex(str(self.pool.submit(in_a_stack, held, self.fail).exception(TIMEOUT)), IN_USE)
+            held.verify()
 
     def test_an_inner_block_leaves_the_lock_to_the_outer_one(self) -> None:
         with distrilock.lock("a") as held:

@@ -39,6 +39,7 @@ use crate::cli::process::children::{self, Ending};
 use crate::cli::process::exec::make_inheritable;
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::inner::{InnerProcess, ShimArguments};
+use crate::cli::process::process_list::ProcessHandle;
 use crate::cli::process::signals::catch_child_ends;
 use crate::cli::process::snapshot::{Snapshot, descendants};
 use crate::cli::process::stopping::Stop;
@@ -119,6 +120,9 @@ pub(super) struct Job {
     asked_to_end: BTreeMap<Signal, EndRequest>,
     /// The processes that [`Job::terminate`] has found, so that SIGKILL needs no new search.
     known: Stop,
+    /// The processes that ignored the signal of [`Job::cancel`] before it was sent. One that ignores
+    /// it only afterwards, as timeout(1) does, is stopping.
+    deaf: Vec<ProcessHandle>,
 }
 
 impl Job {
@@ -168,6 +172,7 @@ impl Job {
             sweep: Sweep::Unwatched,
             asked_to_end: BTreeMap::new(),
             known: Stop::default(),
+            deaf: Vec::new(),
         })
     }
 
@@ -329,11 +334,23 @@ impl Job {
     /// follows, so CMD's group gets this signal even if it has had another.
     pub(super) fn cancel(&mut self, signal: Signal, kill_after: Duration) {
         let was_stopping = self.stopping(signal, kill_after) > Reached::Nobody;
+        if !was_stopping {
+            self.deaf = process_tree::ignoring(signal);
+        }
         self.ask_to_end(signal, kill_after);
         if was_stopping {
             self.signal(signal);
         }
         self.was_asked_to_end(signal, Reached::All);
+    }
+
+    /// Whether all our children ignore the cancel, and did so before it. Other descendants do not
+    /// count, since we would not learn of their ends.
+    pub(super) fn are_only_deaf_ones_left(&self) -> bool {
+        let Some(this) = ProcessHandle::this() else { return false };
+        let children = this.children();
+        // Some kernels list no children.
+        !children.is_empty() && children.iter().all(|child| self.deaf.contains(child))
     }
 
     fn ask_to_end(&mut self, signal: Signal, kill_after: Duration) {
@@ -424,10 +441,14 @@ impl Job {
         true
     }
 
-    /// The user's job continues, and so does CMD. CMD gets the terminal if it had it before and the
-    /// user's job has it now.
-    pub(super) fn resume(&mut self) {
+    /// Somebody else has continued the user's job.
+    pub(super) fn user_job_continued(&mut self) {
         self.stopped_along = None;
+    }
+
+    /// Continues CMD after the user's job. It gets the terminal if it had it before and the user's
+    /// job has it now.
+    pub(super) fn resume(&mut self) {
         if self.placement == Placement::Foreground {
             self.give_terminal();
         }

@@ -103,6 +103,10 @@ impl LauncherLink {
                 biased;
                 received = receive(&self.signals) => {
                     let received = received?;
+                    // This only wakes us. The same signal is in the pipe, behind earlier ones.
+                    if received.signal == Signal::SIGCONT && received.sender == self.user_job.launcher {
+                        continue;
+                    }
                     let source = if is_request_of_outer_guard(received) { Source::OuterGuard } else { Source::Elsewhere };
                     return Ok(ArrivedSignal { signal: received.signal, source, echo_time: EchoTime::from_signal(received) });
                 }

@@ -68,12 +68,20 @@ fn is_in(process: ProcessHandle, group: Pid) -> bool {
     process.pid().is_some_and(|pid| getpgid(Some(pid)) == Ok(group))
 }
 
-/// Whether each child of this process ignores the signal. It is false if /proc shows no child.
-/// Other descendants do not count, since we would not learn of their ends.
-pub(super) fn all_children_ignore(signal: Signal) -> bool {
-    let Some(this) = ProcessHandle::this() else { return false };
-    let children = this.children();
-    !children.is_empty() && children.iter().all(|child| child.ignores(signal))
+/// The descendants that ignore this signal. It needs no search of /proc, so it does not delay the
+/// signal on a busy host. It may miss some.
+pub(super) fn ignoring(signal: Signal) -> Vec<ProcessHandle> {
+    let mut found = Vec::new();
+    let mut parents = Vec::from_iter(ProcessHandle::this());
+    while let Some(parent) = parents.pop() {
+        for child in parent.children() {
+            if child.ignores(signal) {
+                found.push(child);
+            }
+            parents.push(child);
+        }
+    }
+    found
 }
 
 /// Whether this descendant is alive and would have been ended by the signal. If so, the signal
