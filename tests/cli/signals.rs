@@ -212,20 +212,6 @@ fn the_terminal_on_demand() {
     keyboard.shows(PROMPT, 2);
 }
 
-/// Inside `$(...)`, bash has its commands ignore the signals that would stop them for the terminal.
-#[test]
-fn a_question_in_a_command_substitution_gets_its_answer() {
-    let daemon = Daemon::start();
-    let mut keyboard = Keyboard::with_shell(&daemon.tcp());
-    keyboard.press("said=$($D run x sh -c 'read line; echo got ${line:-nothing}'); echo $said\n");
-    let reader = keyboard.waits_for("sh -c read");
-    eventually("CMD has the terminal", || stat(reader).0 == stat(reader).1);
-    keyboard.press("a line\n");
-    keyboard.shows("got a line", 1);
-    keyboard.press("echo status $?\n");
-    keyboard.shows("status 0", 1);
-}
-
 /// A script starts two runs side by side, and both ask a question. The second asks while the first
 /// has the terminal, and gets its answer afterwards.
 #[test]

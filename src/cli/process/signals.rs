@@ -1,6 +1,6 @@
 //! Signals as values: they are blocked and read from a descriptor (signalfd(2)), so that no handler
 //! is needed, and programs that are started later can get every signal as the user left it (see
-//! `given_signals`). Only [`stop_ignoring`] installs a handler.
+//! `given_signals`). Only [`catch_child_ends`] installs a handler.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
@@ -115,11 +115,6 @@ pub(crate) fn raise_unblocked(signal: Signal) -> Result<(), Errno> {
 /// would be no signal, and no exit status (wait(2)). A program that it becomes or starts afterwards
 /// finds SIGCHLD at its default. Call this inside a runtime.
 pub(crate) fn catch_child_ends() -> io::Result<()> {
-    stop_ignoring(Signal::SIGCHLD)
-}
-
-/// Installs a handler, which execve(2) replaces with the default. Call this inside a runtime.
-pub(crate) fn stop_ignoring(ignored: Signal) -> io::Result<()> {
     // The handler stays when the stream is gone, and stays unused while the signal is blocked.
-    signal(SignalKind::from_raw(ignored as i32)).map(drop)
+    signal(SignalKind::child()).map(drop)
 }

@@ -145,10 +145,6 @@ impl Job {
             gate: gate_end.as_raw_fd(),
             guard: Pid::this(),
         };
-        let terminal = Terminal::open();
-        if terminal.as_ref().is_some_and(|terminal| terminal.belongs_to(user_job.group)) {
-            terminal::let_children_ask(given_signals)?;
-        }
         let mut command = InnerProcess::ExecShim { shim, words: &plan.words }.command();
         environment.apply(command.process_group(0));
         if plan.options.no_stdin {
@@ -165,7 +161,7 @@ impl Job {
         Ok(Self {
             pid,
             user_job,
-            terminal,
+            terminal: Terminal::open(),
             placement: Placement::Background,
             stopped_along: None,
             reaped: false,

@@ -7,16 +7,13 @@
 //! signal stays pending meanwhile, so /proc shows why they stop.
 
 use std::fs::File;
-use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, tcgetpgrp, tcsetpgrp};
 
-use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::process_list::{ProcessHandle, is_in_signal_set, read_text};
-use crate::cli::process::signals::stop_ignoring;
 
 /// How long a group may take to stop. The guard attends to nothing else meanwhile.
 const STOP_TIME_MAX: Duration = Duration::from_millis(500);
@@ -49,18 +46,6 @@ impl Terminal {
         // The group may just have ended. The terminal then stays with the group that has it.
         let _ = tcsetpgrp(&self.0, group);
     }
-}
-
-/// Lets the programs that we start from now on stop when they lack the terminal, which is how they
-/// ask for it. Inside `$(...)`, an interactive bash leaves those signals ignored (bash(1),
-/// "SIGNALS"), so a read would fail with EIO instead.
-pub(super) fn let_children_ask(given_signals: GivenSignals) -> io::Result<()> {
-    for signal in FOR_LACK_OF_TERMINAL {
-        if given_signals.is_ignored(signal) {
-            stop_ignoring(signal)?;
-        }
-    }
-    Ok(())
 }
 
 /// Whether a process that this signal has stopped did so because its group lacks the terminal.
