@@ -286,6 +286,21 @@ fn a_service_that_ignores_the_cancel_does_not_keep_the_lock_with_close() {
     }
 }
 
+/// A rollback starts the previous release of a service, which the cancel has not reached.
+#[test]
+fn a_service_that_the_clean_up_starts_does_not_keep_the_lock_with_close() {
+    let daemon = Daemon::start();
+    let mut shell = step(&daemon, r#"exec $D run --ci -o x -c "$SCRIPT""#);
+    shell.env("SCRIPT", "trap 'sleep 1001 & exit 1' TERM; echo ready; while :; do sleep 0.02; done");
+    let mut job = Running::start(shell);
+    job.says("ready");
+    job.signal(Signal::SIGTERM);
+    job.end();
+    let service = job.tree.waits_for("sleep 1001");
+    eventually("the lock is free", || peek(&daemon)["locked"] == false);
+    kill(service, Signal::SIGKILL).expect("the service still runs");
+}
+
 /// The holder of a script's own lock outlives the script for a moment, which is worth no message.
 #[test]
 fn a_script_with_a_lock_of_its_own_ends_in_silence() {

@@ -120,9 +120,9 @@ pub(super) struct Job {
     asked_to_end: BTreeMap<Signal, EndRequest>,
     /// The processes that [`Job::terminate`] has found, so that SIGKILL needs no new search.
     known: Stop,
-    /// The processes that ignored the signal of [`Job::cancel`] before it was sent. One that ignores
-    /// it only afterwards, as timeout(1) does, is stopping.
-    deaf: Vec<ProcessHandle>,
+    /// The processes that the first [`Job::cancel`] has reached, and that did not ignore its signal
+    /// by then. Some ignore it afterwards while they stop, as timeout(1) does.
+    cancelled: Option<Vec<ProcessHandle>>,
 }
 
 impl Job {
@@ -172,7 +172,7 @@ impl Job {
             sweep: Sweep::Unwatched,
             asked_to_end: BTreeMap::new(),
             known: Stop::default(),
-            deaf: Vec::new(),
+            cancelled: None,
         })
     }
 
@@ -334,8 +334,9 @@ impl Job {
     /// follows, so CMD's group gets this signal even if it has had another.
     pub(super) fn cancel(&mut self, signal: Signal, kill_after: Duration) {
         let was_stopping = self.stopping(signal, kill_after) > Reached::Nobody;
+        // After an earlier signal, a process that ignores this one may be stopping already.
         if !was_stopping {
-            self.deaf = process_tree::ignoring(signal);
+            self.cancelled = Some(process_tree::not_ignoring(signal));
         }
         self.ask_to_end(signal, kill_after);
         if was_stopping {
@@ -344,13 +345,14 @@ impl Job {
         self.was_asked_to_end(signal, Reached::All);
     }
 
-    /// Whether all our children ignore the cancel, and did so before it. Other descendants do not
-    /// count, since we would not learn of their ends.
-    pub(super) fn are_only_deaf_ones_left(&self) -> bool {
-        let Some(this) = ProcessHandle::this() else { return false };
+    /// Whether one of our children may be stopping because of a cancel. Other descendants do not
+    /// count, since we would not learn of their ends. Call this only while there is a child.
+    pub(super) fn may_have_cancelled_child(&self) -> bool {
+        let Some(cancelled) = &self.cancelled else { return true };
+        let Some(this) = ProcessHandle::this() else { return true };
         let children = this.children();
         // Some kernels list no children.
-        !children.is_empty() && children.iter().all(|child| self.deaf.contains(child))
+        children.is_empty() || children.iter().any(|child| cancelled.contains(child))
     }
 
     fn ask_to_end(&mut self, signal: Signal, kill_after: Duration) {

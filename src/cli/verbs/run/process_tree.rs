@@ -68,14 +68,14 @@ fn is_in(process: ProcessHandle, group: Pid) -> bool {
     process.pid().is_some_and(|pid| getpgid(Some(pid)) == Ok(group))
 }
 
-/// The descendants that ignore this signal. It needs no search of /proc, so it does not delay the
-/// signal on a busy host. It may miss some.
-pub(super) fn ignoring(signal: Signal) -> Vec<ProcessHandle> {
+/// The descendants that do not ignore this signal. It needs no search of /proc, so it does not
+/// delay the signal on a busy host.
+pub(super) fn not_ignoring(signal: Signal) -> Vec<ProcessHandle> {
     let mut found = Vec::new();
     let mut parents = Vec::from_iter(ProcessHandle::this());
     while let Some(parent) = parents.pop() {
         for child in parent.children() {
-            if child.ignores(signal) {
+            if !child.ignores(signal) {
                 found.push(child);
             }
             parents.push(child);
