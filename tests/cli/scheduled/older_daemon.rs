@@ -38,7 +38,9 @@ fn a_run_that_ends_during_the_wait_has_done_the_work() {
         holder.acquire("job");
         thread::scope(|scope| {
             let waiter = scope.spawn(|| run(&daemon, "run --once-per 1d job echo ran"));
-            eventually("it has waited", || listed(&daemon, "job")["waiters"][0]["since_ms"].as_u64() > Some(1500));
+            // It looks at the record after 1.5 s and 3.1 s. A look before the release would skip
+            // the run for another reason.
+            eventually("it has waited", || listed(&daemon, "job")["waiters"][0]["since_ms"].as_u64() > Some(2000));
             let end = json!({
                 "op": "stamp", "lock": "job", "age_ms": 0, "period_ms": 1, "counts": false,
                 "status": status, "took_ms": took_ms,
