@@ -10,8 +10,9 @@ from itertools import pairwise
 from pathlib import Path
 
 from cluster import PATIENCE_SECONDS, Cluster, wait_until
+from machines import Machine
 
-SCENARIOS = ("power", "planned", "restart", "cable", "patient")
+SCENARIOS = ("power", "planned", "reboot", "restart", "cable", "patient")
 JOB = Path(__file__).resolve().parent / "job"
 RETRY = f"--retry {PATIENCE_SECONDS}s"
 
@@ -187,10 +188,16 @@ def restart_in_place(cluster: Cluster, web1: Client) -> None:
     holder.kill()
 
 
+def reboot(machine: Machine) -> None:
+    """A timer does it, since the shutdown would end our shell before its answer."""
+    machine.run("systemd-run --on-active=1 --timer-property=AccuracySec=1 systemctl reboot")
+
+
 def play(cluster: Cluster, scenarios: Sequence[str]) -> None:
     events = {
         "power": lambda: cluster.active.cut_power(),
         "planned": lambda: cluster.play("crm_standby"),
+        "reboot": lambda: reboot(cluster.active),
         "cable": lambda: cluster.active.pull_cable(),
         "patient": lambda: cluster.active.cut_power(),
     }
@@ -206,7 +213,7 @@ def play(cluster: Cluster, scenarios: Sequence[str]) -> None:
         else:
             change_hosts(scenario, cluster, web1, web2, events[scenario])
         fenced = [machine.name for machine in cluster.machines if machine.times_fenced > 0]
-        if scenario in ("planned", "restart"):
+        if scenario in ("planned", "reboot", "restart"):
             check("Pacemaker has fenced nobody", fenced == [], fenced)
         else:
             check(f"Pacemaker has fenced {first.name}", fenced == [first.name], fenced)
