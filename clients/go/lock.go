@@ -133,7 +133,7 @@ func (l *Lock) mayBeCutShort() (may bool) {
 		_ = l.Verify(context.Background()) // If this finds a loss, so does the rest.
 	}
 	l.connection.with(func(s *session) {
-		isUnnoticedStop := l.claim.isKeptAtStop(s.now) && !l.mayBeAware.Load() && !s.stop.isSeen()
+		isUnnoticedStop := l.claim.isKeptAtStop(s.now) && !l.mayBeAware.Load() && !hasSeenStop
 		may = l.err() != nil && !isUnnoticedStop
 	})
 	return may
