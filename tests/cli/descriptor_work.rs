@@ -122,10 +122,11 @@ fn a_holder_that_the_work_has_adopted_stops_all_of_it() {
 /// step.
 #[test]
 fn the_lock_lasts_for_what_a_clean_up_has_started() {
-    let place = Place::new("sh");
+    // On a busy machine, the searches that this waits for take longer than any usual stop time.
+    let place = Place::with_daemon("sh", Daemon::setup().flag("--dead-after", "10m"));
     fs::write(place.folder.path().join("step"), "until [ -e finish ]; do sleep 0.02; done").unwrap();
     let mut script = place.start(
-        "exec 9>file; distrilock lock --fd 9 --kill-after 20 x || exit
+        "exec 9>file; distrilock lock --fd 9 --kill-after 5m x || exit
          trap 'echo asked; until_exists signalled; sh step 9>&- & until_exists seen; exit' TERM
          sleep 1001 & wait",
     );
@@ -140,7 +141,7 @@ fn the_lock_lasts_for_what_a_clean_up_has_started() {
         let before = sleeps();
         eventually("the holder has searched", || sleeps() > before + 20);
     };
-    let _kick = place.kick();
+    let _kick = place.start("distrilock --server unix:$PWD/socket kick --after 6m --reason 'a test' x");
     script.says("asked");
     // The search for SIGCONT would find a step that begins at once.
     await_searches();

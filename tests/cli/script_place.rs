@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
-use distrilock_testing::{DISTRILOCK, Daemon, Ended, Running, V1, ended, eventually, write_program};
+use distrilock_testing::{DISTRILOCK, Daemon, Ended, Running, Setup, V1, ended, eventually, write_program};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -26,10 +26,14 @@ pub(crate) struct Place {
 
 impl Place {
     pub(crate) fn new(shell: &'static str) -> Self {
+        Self::with_daemon(shell, Daemon::setup())
+    }
+
+    pub(crate) fn with_daemon(shell: &'static str, setup: Setup) -> Self {
         let folder = tempfile::tempdir().expect("there is room");
         std::os::unix::fs::symlink(DISTRILOCK, folder.path().join("distrilock")).expect("it is our folder");
         let socket = format!("unix:{}/socket", folder.path().display());
-        Self { shell, daemon: Daemon::setup().tcp("127.0.0.1:0").tcp(&socket).start(), folder }
+        Self { shell, daemon: setup.tcp("127.0.0.1:0").tcp(&socket).start(), folder }
     }
 
     /// The script leads a session, as under cron. `$SH` is its shell.
