@@ -108,7 +108,7 @@ def a_run_has_failed_if_a_stop_is_seen_before_its_connection_has_it(stage: Stage
     _begin(stage, watch="listen")
     outer = stage.peer
     daemon = stage.listen(lock_delay_ms=DELAY_MS, directory_id="d-1", once=True)
-    stage.client.tell("once", server=daemon.server, locks=["a"], key="v42", join=True, blind=True)
+    stage.client.tell("once", server=daemon.server, locks=["a"], key="v42", join=True)
     stage.peer = daemon.accept()
     script = Script(stage)
 

@@ -264,7 +264,7 @@ import os, signal, sys, time
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTIN, signal.SIGTTOU])
 child = os.posix_spawnp('sh', ['sh', '-c', sys.argv[1]], os.environ, setsigmask=[])
 while os.WIFSTOPPED(os.waitpid(child, os.WUNTRACED)[1]):
-    time.sleep(0.1)
+    time.sleep(0.02)
     os.kill(os.getpid(), signal.SIGSTOP)
     os.kill(child, signal.SIGCONT)
 ";
