@@ -244,6 +244,7 @@ fn a_cancelled_step_keeps_the_lock_even_with_close() {
     job.says("ready");
     job.signal(Signal::SIGTERM);
     job.end();
+    eventually("the script has ended", || ended(command(&daemon.tcp(), &["who", "x"])).out.contains("kept by"));
     assert_stops_in_peace(&daemon, &job, "TERM");
 }
 
@@ -260,6 +261,7 @@ fn a_step_that_ignores_a_repeated_cancel_keeps_the_lock_with_close() {
     job.says("ready");
     job.signal(Signal::SIGTERM);
     job.end();
+    eventually("the script has ended", || ended(command(&daemon.tcp(), &["who", "x"])).out.contains("kept by"));
     assert_stops_in_peace(&daemon, &job, "TERM");
 }
 
