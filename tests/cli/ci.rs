@@ -15,6 +15,7 @@ use distrilock_testing::{
 use nix::fcntl::OFlag;
 use nix::pty::{PtyMaster, grantpt, posix_openpt, ptsname_r, unlockpt};
 use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use rustix::termios::{Winsize, tcsetwinsize};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -42,6 +43,14 @@ fn step(daemon: &Daemon, script: &str) -> Command {
 
 fn peek(daemon: &Daemon) -> Value {
     V1::connect(&daemon.tcp()).request(json!({"op": "peek", "lock": "x"}))
+}
+
+/// Cancels the job once it is ready, and waits until only a step of its script keeps the lock.
+fn cancel_until_script_has_ended(daemon: &Daemon, job: &mut Running) {
+    job.says("ready");
+    job.signal(Signal::SIGTERM);
+    job.end();
+    eventually("the script has ended", || ended(command(&daemon.tcp(), &["who", "x"])).out.contains("kept by"));
 }
 
 /// Checks that the job gets this signal and no other, and holds the lock until it has saved.
@@ -228,10 +237,7 @@ fn a_process_that_ends_right_after_the_command_is_not_named() {
 fn a_cancelled_job_is_not_advised_to_release_early() {
     let daemon = Daemon::start();
     let mut job = Running::start(step(&daemon, r#"exec $D run --ci x -c 'sh -c "$JOB" & wait'"#));
-    job.says("ready");
-    job.signal(Signal::SIGTERM);
-    job.end();
-    eventually("the daemon knows", || ended(command(&daemon.tcp(), &["who", "x"])).out.contains("kept by"));
+    cancel_until_script_has_ended(&daemon, &mut job);
     assert_stops_in_peace(&daemon, &job, "TERM");
     assert!(!job.err().contains("add -o"), "{}", job.err());
 }
@@ -241,41 +247,37 @@ fn a_cancelled_job_is_not_advised_to_release_early() {
 fn a_cancelled_step_keeps_the_lock_even_with_close() {
     let daemon = Daemon::start();
     let mut job = Running::start(step(&daemon, r#"exec $D run --ci -o x -c 'sh -c "$JOB" & wait'"#));
-    job.says("ready");
-    job.signal(Signal::SIGTERM);
-    job.end();
-    eventually("the script has ended", || ended(command(&daemon.tcp(), &["who", "x"])).out.contains("kept by"));
+    cancel_until_script_has_ended(&daemon, &mut job);
     assert_stops_in_peace(&daemon, &job, "TERM");
 }
 
-/// The step ignores SIGTERM once it has had one, as timeout(1) does. The script waits for that.
+/// The step is in a section that must not be interrupted. timeout(1) also ignores SIGTERM once it
+/// has fired.
 #[test]
-fn a_step_that_ignores_a_repeated_cancel_keeps_the_lock_with_close() {
+fn a_step_that_ignores_the_cancel_keeps_the_lock_with_close() {
     let daemon = Daemon::start();
-    let folder = TempDir::new().unwrap();
-    let mut shell = step(&daemon, r#"exec $D run --ci -o x -c "$SCRIPT""#);
-    shell.env("SCRIPT", r#"trap 'until test -e stops; do sleep 0.02; done; exit 1' TERM; sh -c "$STEP" & wait"#);
-    shell.env("STEP", format!("stop() {{ trap '' TERM; touch stops; }}; {}", JOB.replace("got $s", "got $s; stop")));
-    shell.current_dir(folder.path());
+    let mut shell = step(&daemon, r#"exec $D run --ci -o x -c '(sh -c "$STEP"; true); true'"#);
+    shell.env("STEP", "trap '' TERM; echo ready; exec sleep 1001");
     let mut job = Running::start(shell);
-    job.says("ready");
-    job.signal(Signal::SIGTERM);
-    job.end();
-    eventually("the script has ended", || ended(command(&daemon.tcp(), &["who", "x"])).out.contains("kept by"));
-    assert_stops_in_peace(&daemon, &job, "TERM");
+    cancel_until_script_has_ended(&daemon, &mut job);
+    assert_eq!(peek(&daemon)["locked"], true);
+    kill(job.tree.waits_for("sleep 1001"), Signal::SIGKILL).expect("the step still runs");
+    eventually("the lock is free", || peek(&daemon)["locked"] == false);
 }
 
-/// A service that ignores the cancel is not stopping. Under `-o`, it keeps the lock neither by
-/// itself, nor after a step that has cleaned up.
+/// A service that has detached itself is no step. Under `-o`, it keeps the lock neither by itself,
+/// nor after a step that has cleaned up, even if it catches the cancel and lives on.
 #[test]
-fn a_service_that_ignores_the_cancel_does_not_keep_the_lock_with_close() {
+fn a_detached_service_does_not_keep_the_lock_with_close() {
     for has_step in [false, true] {
-        let daemon = Daemon::start();
-        let work = if has_step { r#"sh -c "$JOB" & wait"# } else { "echo ready; wait" };
-        let script = format!(r#"exec $D run --ci -o x -c '(trap "" TERM; exec sleep 1001) & {work}'"#);
-        let mut job = Running::start(step(&daemon, &script));
+        let (daemon, folder) = (Daemon::start(), TempDir::new().unwrap());
+        let work = if has_step { r#"sh -c "$JOB" & wait"# } else { "echo ready; sleep 1002" };
+        let start = r#"(sh -c "$SERVICE" &); until test -s service; do sleep 0.02; done"#;
+        let mut shell = step(&daemon, &format!("exec $D run --ci -o x -c '{start}; {work}'"));
+        shell.env("SERVICE", "trap : TERM; echo $$ >service; while :; do sleep 0.02; done");
+        shell.current_dir(folder.path());
+        let mut job = Running::start(shell);
         job.says("ready");
-        let service = job.tree.waits_for("sleep 1001");
         job.signal(Signal::SIGTERM);
         job.end();
         if has_step {
@@ -284,7 +286,8 @@ fn a_service_that_ignores_the_cancel_does_not_keep_the_lock_with_close() {
             kill(job.tree.waits_for("sh -c for"), Signal::SIGUSR1).unwrap();
         }
         eventually("the lock is free", || peek(&daemon)["locked"] == false);
-        kill(service, Signal::SIGKILL).expect("the service still runs");
+        let service = fs::read_to_string(folder.path().join("service")).unwrap();
+        kill(Pid::from_raw(service.trim().parse().unwrap()), Signal::SIGKILL).expect("the service still runs");
     }
 }
 

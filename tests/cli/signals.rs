@@ -264,7 +264,10 @@ import os, signal, sys, time
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTIN, signal.SIGTTOU])
 child = os.posix_spawnp('sh', ['sh', '-c', sys.argv[1]], os.environ, setsigmask=[])
 while os.WIFSTOPPED(os.waitpid(child, os.WUNTRACED)[1]):
-    time.sleep(0.02)
+    # A SIGCONT that comes too early discards the pending signal (signal(7)).
+    deadline = time.monotonic() + 0.2
+    while signal.sigpending() and time.monotonic() < deadline:
+        time.sleep(0.005)
     os.kill(os.getpid(), signal.SIGSTOP)
     os.kill(child, signal.SIGCONT)
 ";

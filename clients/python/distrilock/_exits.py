@@ -16,7 +16,6 @@ from functools import partial
 from types import CodeType, FrameType, TracebackType
 from typing import Any, List, Optional, Set
 
-from ._blocks import RESUMABLE
 from ._callee import callee, calls_no_python
 
 #: The functions under which event loops call their signal handlers, by module. All of asyncio's own
@@ -33,6 +32,8 @@ _PROTOCOL_METHODS = {
     *("data_received", "eof_received", "buffer_updated", "datagram_received", "error_received"),
     *("pipe_data_received", "pipe_connection_lost", "process_exited"),
 }
+
+_RESUMABLE = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 
 
 class Exits:
@@ -163,7 +164,7 @@ def _is_unknown_handler(below: TracebackType, frame: FrameType) -> bool:
     code, variables = frame.f_code, frame.f_locals
     # Python runs these without a call. Cython's frames are made up, and have no real bytecode.
     is_special = code.co_name.startswith("__") and code.co_name.endswith("__") and code.co_name != "__call__"
-    if is_special or code.co_flags & RESUMABLE or frame.f_back is not below.tb_frame:
+    if is_special or code.co_flags & _RESUMABLE or frame.f_back is not below.tb_frame:
         return False
     names = _parameters(code)
     pairs = [

@@ -14,7 +14,7 @@ use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 
-use super::process_list::read_text;
+use super::process_list::{read_text, signal_mask};
 
 /// The signals that were ignored when this process started, as bits (`SigIgn` of
 /// proc_pid_status(5)); none if /proc does not show them.
@@ -38,8 +38,7 @@ inventory::submit! { BeforeMain }
 
 fn read_ignored() -> u64 {
     let status = read_text("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    line.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok()).unwrap_or(0)
+    signal_mask(&status, "SigIgn:").unwrap_or(0)
 }
 
 /// Remembers the mask, and then blocks SIGXFSZ for every verb, so that a write beyond the limit on

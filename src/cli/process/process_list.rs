@@ -353,14 +353,10 @@ impl ProcessHandle {
         };
         let has_awaited_signals = awaits_signals();
         let Ok(status) = read_text(self.file("status")) else { return false };
-        let lacks = |set: &str| is_in_signal_set(&status, set, signal) == Some(false);
+        let lacks = |set: &str| signal_mask(&status, set).is_some_and(|mask| !is_in_mask(mask, signal));
         // A signal that has just ended such a wait is pending until the process runs.
         let is_awaited = has_awaited_signals || !lacks("ShdPnd:") || awaits_signals();
         !is_awaited && lacks("SigCgt:") && lacks("SigIgn:") && lacks("SigBlk:")
-    }
-
-    pub(crate) fn ignores(self, signal: Signal) -> bool {
-        read_text(self.file("status")).is_ok_and(|status| is_in_signal_set(&status, "SigIgn:", signal) == Some(true))
     }
 
     /// Sends it a signal, unless it has ended.
@@ -372,10 +368,13 @@ impl ProcessHandle {
 
 /// The text of proc_pid_status(5) has the caught, ignored, blocked and pending signals as
 /// hexadecimal masks. Returns `None` if it lacks this `set`.
-pub(crate) fn is_in_signal_set(status: &str, set: &str, signal: Signal) -> Option<bool> {
+pub(crate) fn signal_mask(status: &str, set: &str) -> Option<u64> {
     let digits = status.lines().find_map(|line| line.strip_prefix(set))?;
-    let mask = u64::from_str_radix(digits.trim(), 16).ok()?;
-    Some(mask & (1 << (signal as u32 - 1)) != 0)
+    u64::from_str_radix(digits.trim(), 16).ok()
+}
+
+pub(crate) fn is_in_mask(mask: u64, signal: Signal) -> bool {
+    mask & (1 << (signal as u32 - 1)) != 0
 }
 
 pub(crate) fn sort_oldest_first(processes: &mut [ProcessHandle]) {

@@ -120,9 +120,8 @@ pub(super) struct Job {
     asked_to_end: BTreeMap<Signal, EndRequest>,
     /// The processes that [`Job::terminate`] has found, so that SIGKILL needs no new search.
     known: Stop,
-    /// The processes that the first [`Job::cancel`] has reached, and that did not ignore its signal
-    /// by then. Some ignore it afterwards while they stop, as timeout(1) does.
-    cancelled: Option<Vec<ProcessHandle>>,
+    /// The processes that were below CMD at the first [`Job::cancel`], if that is known.
+    cancelled_steps: Option<Vec<ProcessHandle>>,
 }
 
 impl Job {
@@ -172,7 +171,7 @@ impl Job {
             sweep: Sweep::Unwatched,
             asked_to_end: BTreeMap::new(),
             known: Stop::default(),
-            cancelled: None,
+            cancelled_steps: None,
         })
     }
 
@@ -334,9 +333,9 @@ impl Job {
     /// follows, so CMD's group gets this signal even if it has had another.
     pub(super) fn cancel(&mut self, signal: Signal, kill_after: Duration) {
         let was_stopping = self.stopping(signal, kill_after) > Reached::Nobody;
-        // After an earlier signal, a process that ignores this one may be stopping already.
+        // An earlier signal may have ended the parent of a step, which is then no longer below CMD.
         if !was_stopping {
-            self.cancelled = Some(process_tree::not_ignoring(signal));
+            self.cancelled_steps = process_tree::below_child(self.pid);
         }
         self.ask_to_end(signal, kill_after);
         if was_stopping {
@@ -345,14 +344,14 @@ impl Job {
         self.was_asked_to_end(signal, Reached::All);
     }
 
-    /// Whether one of our children may be stopping because of a cancel. Other descendants do not
-    /// count, since we would not learn of their ends. Call this only while there is a child.
-    pub(super) fn may_have_cancelled_child(&self) -> bool {
-        let Some(cancelled) = &self.cancelled else { return true };
+    /// Whether a step may still be at work after a cancel has ended CMD. Such a step has become our
+    /// child, or is below one that has. Call this only while there is a child.
+    pub(super) fn may_have_cancelled_step(&self) -> bool {
+        let Some(steps) = &self.cancelled_steps else { return true };
         let Some(this) = ProcessHandle::this() else { return true };
         let children = this.children();
-        // Some kernels list no children.
-        children.is_empty() || children.iter().any(|child| cancelled.contains(child))
+        // The list can miss a child while others end (proc_tid_children(5)).
+        children.is_empty() || children.iter().any(|child| steps.contains(child))
     }
 
     fn ask_to_end(&mut self, signal: Signal, kill_after: Duration) {

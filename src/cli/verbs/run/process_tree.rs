@@ -68,20 +68,19 @@ fn is_in(process: ProcessHandle, group: Pid) -> bool {
     process.pid().is_some_and(|pid| getpgid(Some(pid)) == Ok(group))
 }
 
-/// The descendants that do not ignore this signal. It needs no search of /proc, so it does not
-/// delay the signal on a busy host.
-pub(super) fn not_ignoring(signal: Signal) -> Vec<ProcessHandle> {
+/// The descendants of this child, or `None` if /proc does not show it. Unlike a [`Snapshot`], this
+/// needs no search of /proc, so on a busy host it is still complete before the first signal is due.
+pub(super) fn below_child(child: Pid) -> Option<Vec<ProcessHandle>> {
+    let children = ProcessHandle::this()?.children();
+    let root = children.into_iter().find(|process| process.pid() == Some(child))?;
     let mut found = Vec::new();
-    let mut parents = Vec::from_iter(ProcessHandle::this());
+    let mut parents = vec![root];
     while let Some(parent) = parents.pop() {
-        for child in parent.children() {
-            if !child.ignores(signal) {
-                found.push(child);
-            }
-            parents.push(child);
-        }
+        let children = parent.children();
+        found.extend(&children);
+        parents.extend(children);
     }
-    found
+    Some(found)
 }
 
 /// Whether this descendant is alive and would have been ended by the signal. If so, the signal

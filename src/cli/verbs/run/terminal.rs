@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, tcgetpgrp, tcsetpgrp};
 
-use crate::cli::process::process_list::{ProcessHandle, is_in_signal_set, read_text};
+use crate::cli::process::process_list::{ProcessHandle, is_in_mask, read_text, signal_mask};
 
 /// How long a group may take to stop. The guard attends to nothing else meanwhile.
 const STOP_TIME_MAX: Duration = Duration::from_millis(500);
@@ -95,7 +95,7 @@ impl Status {
     }
 
     fn has(&self, set: &str, signal: Signal) -> bool {
-        is_in_signal_set(&self.0, set, signal) == Some(true)
+        signal_mask(&self.0, set).is_some_and(|mask| is_in_mask(mask, signal))
     }
 
     fn awaits_terminal(&self) -> bool {
