@@ -15,7 +15,7 @@ from types import FrameType
 from typing import Any, Callable, DefaultDict, Dict, Iterator, List, Optional, Sequence, Set, Tuple
 
 from . import _config, _forks, _holders, _io_thread, _keywords, _stops, _usage
-from ._blocks import Begin, Block, Blocks, End, with_frame
+from ._blocks import Begin, Block, Blocks, End, with_frame, working_frame
 from ._names import lock_name
 from ._params import AcquireParams, Claim, HeldLock
 from ._connect import Attempt, Credentials, Opened, Path, Servers, connect, client_info, introductions, servers_of
@@ -411,7 +411,8 @@ class BaseHeld:
         if not self._released:
             if self._connection.is_forked():
                 self.check()
-            block = Block(with_frame(), runner)
+            frame = with_frame()
+            block = Block(frame, runner, working_frame(frame))
             begin = self._blocks.begin(block, is_task)
             if begin is Begin.OUTERMOST:
                 self._block = block.frame

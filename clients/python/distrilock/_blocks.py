@@ -15,15 +15,14 @@ from enum import Enum, auto
 from types import FrameType
 from typing import List, NamedTuple, Optional
 
-#: The flags of code that can be left and continued.
-RESUMABLE = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
-
 
 class Block(NamedTuple):
     #: The frame of its `with` statement; None if it was entered by name.
     frame: Optional[FrameType]
     #: The id of its thread or task.
     runner: int
+    #: The frame that is on the stack while the block's work runs; see `working_frame`.
+    working: Optional[FrameType]
 
 
 class Begin(Enum):
@@ -69,7 +68,8 @@ class Blocks:
                 self._open = [block]
                 self._is_taken_over = True
                 return Begin.OUTERMOST
-            if is_same_runner and (is_task or latest.frame is None or is_inside(latest.frame)):
+            # The coroutines and generators of one thread take turns inside their blocks.
+            if is_same_runner and (is_task or latest.frame is None or is_on_stack(latest.working)):
                 self._open.append(block)
                 return Begin.INNER
             return Begin.REFUSED
@@ -104,11 +104,28 @@ def with_frame() -> Optional[FrameType]:
     """The frame whose `with` statement enters a lock; None if `__enter__` is called by name, as by
     ExitStack. Such a frame may end first, and a reference to it would keep the lock alive."""
     frame = caller()
-    if frame is None:
+    if frame is None or enters_by_name(frame):
         return None
+    return frame
+
+
+def working_frame(frame: Optional[FrameType]) -> Optional[FrameType]:
+    """The frame that does the work of a block in this one. The generator of a @contextmanager only
+    yields the lock, to the `with` statement that has entered it."""
+    while frame and frame.f_code.co_flags & inspect.CO_GENERATOR:
+        manager = frame.f_back
+        if manager is None or manager.f_code.co_name != "__enter__":
+            break
+        if manager.f_back is None or enters_by_name(manager.f_back):
+            break
+        frame = manager.f_back
+    return frame
+
+
+def enters_by_name(frame: FrameType) -> bool:
     code = frame.f_code
     texts = [*code.co_names, *[each for each in code.co_consts if isinstance(each, str)]]
-    return None if "__enter__" in texts or "__aenter__" in texts else frame
+    return "__enter__" in texts or "__aenter__" in texts
 
 
 def caller() -> Optional[FrameType]:
@@ -117,18 +134,6 @@ def caller() -> Optional[FrameType]:
     while frame and frame.f_globals.get("__package__") == __package__:
         frame = frame.f_back
     return frame
-
-
-def is_inside(block: FrameType) -> bool:
-    """Whether a block that the caller begins lies inside this one of its thread. A generator may
-    have yielded the lock, as in a @contextmanager. But coroutines and generators take turns, so two
-    of those would work beside each other."""
-    if is_on_stack(block):
-        return True
-    frame = caller()
-    while frame and not frame.f_code.co_flags & RESUMABLE:
-        frame = frame.f_back
-    return frame is None and bool(block.f_code.co_flags & inspect.CO_GENERATOR)
 
 
 def is_on_stack(block: Optional[FrameType]) -> bool:

@@ -141,6 +141,41 @@ class BlocksTest(unittest.IsolatedAsyncioTestCase):
             held.verify()
         self.assertFalse(self.is_locked())
 
+    async def test_a_coroutine_may_begin_a_block_inside_those_of_two_context_managers(self) -> None:
+        @contextmanager
+        def holding() -> Iterator[distrilock.Held]:
+            with distrilock.lock("a") as held:
+                yield held
+
+        @contextmanager
+        def wrapping() -> Iterator[distrilock.Held]:
+            with holding() as held:
+                yield held
+
+        with wrapping() as held:
+            in_a_statement(held, held.verify)
+            held.verify()
+        self.assertFalse(self.is_locked())
+
+    def test_a_block_beside_a_generator_that_another_thread_continues_is_refused(self) -> None:
+        held = distrilock.lock("a")
+        works = threading.Event()
+        may_end = threading.Event()
+
+        def steps() -> Iterator[None]:
+            with held:
+                yield
+                works.set()
+                may_end.wait(TIMEOUT)
+
+        generator = steps()
+        next(generator)
+        rest = self.pool.submit(list, generator)
+        self.assertTrue(works.wait(TIMEOUT))
+        self.assertRaisesRegex(LostError, IN_USE, in_a_statement, held, self.fail)
+        may_end.set()
+        rest.result(TIMEOUT)
+
     def test_a_stack_beside_that_of_the_acquiring_thread_is_refused(self) -> None:
         """Nothing shows whether the first has handed the lock on."""
         with ExitStack() as stack:
