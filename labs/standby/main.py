@@ -188,22 +188,24 @@ def restart_in_place(cluster: Cluster, web1: Client) -> None:
     holder.kill()
 
 
-def reboot(machine: Machine) -> None:
-    """A timer does it, since the shutdown would end our shell before its answer."""
+def reboot(machine: Machine, client: Client) -> None:
+    """Returns when the daemon is gone. A timer does it, since the shutdown would end our shell
+    before its answer."""
     machine.run("systemd-run --on-active=1 --timer-property=AccuracySec=1 systemctl reboot")
+    wait_until("the daemon has stopped", lambda: client.ask("ping").returncode != 0, interval=1)
 
 
 def play(cluster: Cluster, scenarios: Sequence[str]) -> None:
-    events = {
-        "power": lambda: cluster.active.cut_power(),
-        "planned": lambda: cluster.play("crm_standby"),
-        "reboot": lambda: reboot(cluster.active),
-        "cable": lambda: cluster.active.pull_cable(),
-        "patient": lambda: cluster.active.cut_power(),
-    }
     cluster.set_up()
     web1 = Client("web1", cluster)
     web2 = add_client("web2", cluster)
+    events = {
+        "power": lambda: cluster.active.cut_power(),
+        "planned": lambda: cluster.play("crm_standby"),
+        "reboot": lambda: reboot(cluster.active, web1),
+        "cable": lambda: cluster.active.pull_cable(),
+        "patient": lambda: cluster.active.cut_power(),
+    }
     for scenario in scenarios:
         first = cluster.active
         for machine in cluster.machines:
