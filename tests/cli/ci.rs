@@ -272,7 +272,7 @@ fn a_detached_service_does_not_keep_the_lock_with_close() {
     for has_step in [false, true] {
         let (daemon, folder) = (Daemon::start(), TempDir::new().unwrap());
         let work = if has_step { r#"sh -c "$JOB" & wait"# } else { "echo ready; sleep 1002" };
-        let start = r#"(sh -c "$SERVICE" &); until test -s service; do sleep 0.02; done"#;
+        let start = r#"setsid -f sh -c "$SERVICE"; until test -s service; do sleep 0.02; done"#;
         let mut shell = step(&daemon, &format!("exec $D run --ci -o x -c '{start}; {work}'"));
         shell.env("SERVICE", "trap : TERM; echo $$ >service; while :; do sleep 0.02; done");
         shell.current_dir(folder.path());
@@ -291,16 +291,35 @@ fn a_detached_service_does_not_keep_the_lock_with_close() {
     }
 }
 
+/// make(1) repeats the signal, and su(1) kills its shell, which has a session of its own. The
+/// command of that shell's trap works on.
+#[test]
+fn a_clean_up_whose_shell_has_died_keeps_the_lock_with_close() {
+    for wrapper in ["", "setsid"] {
+        let daemon = Daemon::start();
+        let mut shell = step(&daemon, &format!(r#"exec $D run --ci -o x -c '{wrapper} sh -c "$STEP"; true'"#));
+        shell.env("STEP", "trap 'sleep 1001 & exit 1' TERM; echo ready; while :; do sleep 0.02; done");
+        let mut job = Running::start(shell);
+        cancel_until_script_has_ended(&daemon, &mut job);
+        let clean_up = job.tree.waits_for("sleep 1001");
+        eventually("its shell has died", || job.tree.find("sh -c trap").is_none());
+        assert_eq!(peek(&daemon)["locked"], true, "{wrapper}");
+        kill(clean_up, Signal::SIGKILL).unwrap();
+        eventually("the lock is free", || peek(&daemon)["locked"] == false);
+    }
+}
+
 /// A rollback starts the previous release of a service, which the cancel has not reached.
 #[test]
-fn a_service_that_the_clean_up_starts_does_not_keep_the_lock_with_close() {
-    let daemon = Daemon::start();
+fn a_service_that_the_clean_up_starts_keeps_the_lock_until_it_detaches_itself() {
+    let (daemon, folder) = (Daemon::start(), TempDir::new().unwrap());
     let mut shell = step(&daemon, r#"exec $D run --ci -o x -c "$SCRIPT""#);
-    shell.env("SCRIPT", "trap 'sleep 1001 & exit 1' TERM; echo ready; while :; do sleep 0.02; done");
+    shell.env("SCRIPT", r#"trap 'sh -c "$SERVICE" & exit 1' TERM; echo ready; while :; do sleep 0.02; done"#);
+    shell.env("SERVICE", "until test -e detach; do sleep 0.02; done; exec setsid sleep 1001");
+    shell.current_dir(folder.path());
     let mut job = Running::start(shell);
-    job.says("ready");
-    job.signal(Signal::SIGTERM);
-    job.end();
+    cancel_until_script_has_ended(&daemon, &mut job);
+    File::create(folder.path().join("detach")).unwrap();
     let service = job.tree.waits_for("sleep 1001");
     eventually("the lock is free", || peek(&daemon)["locked"] == false);
     kill(service, Signal::SIGKILL).expect("the service still runs");

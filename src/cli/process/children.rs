@@ -98,6 +98,12 @@ pub(crate) fn wait_for(child: Pid) -> Option<Ending> {
     }
 }
 
+/// Whether a child has ended, and is not reaped yet.
+pub(crate) fn has_one_to_reap() -> bool {
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    matches!(process::waitid(WaitId::All, options), Ok(Some(_)))
+}
+
 pub(crate) fn is_living_child(pid: Pid) -> bool {
     let Some(pid) = process::Pid::from_raw(pid.as_raw()) else { return false };
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;

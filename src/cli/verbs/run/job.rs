@@ -18,7 +18,7 @@
 //! abort their clean-up at a second signal. If the lock is lost just after a Ctrl-C, for example,
 //! [`Job::terminate`] signals only the processes outside CMD's group, which the key did not reach.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
@@ -39,7 +39,6 @@ use crate::cli::process::children::{self, Ending};
 use crate::cli::process::exec::make_inheritable;
 use crate::cli::process::given_signals::GivenSignals;
 use crate::cli::process::inner::{InnerProcess, ShimArguments};
-use crate::cli::process::process_list::ProcessHandle;
 use crate::cli::process::signals::catch_child_ends;
 use crate::cli::process::snapshot::{Snapshot, descendants};
 use crate::cli::process::stopping::Stop;
@@ -120,8 +119,9 @@ pub(super) struct Job {
     asked_to_end: BTreeMap<Signal, EndRequest>,
     /// The processes that [`Job::terminate`] has found, so that SIGKILL needs no new search.
     known: Stop,
-    /// The processes that were below CMD at the first [`Job::cancel`], if that is known.
-    cancelled_steps: Option<Vec<ProcessHandle>>,
+    /// The sessions in which CMD and its steps worked at the first [`Job::cancel`], if that is known.
+    /// A step can have one of its own, as under su(1).
+    cancelled_sessions: Option<BTreeSet<Pid>>,
 }
 
 impl Job {
@@ -171,7 +171,7 @@ impl Job {
             sweep: Sweep::Unwatched,
             asked_to_end: BTreeMap::new(),
             known: Stop::default(),
-            cancelled_steps: None,
+            cancelled_sessions: None,
         })
     }
 
@@ -335,7 +335,7 @@ impl Job {
         let was_stopping = self.stopping(signal, kill_after) > Reached::Nobody;
         // An earlier signal may have ended the parent of a step, which is then no longer below CMD.
         if !was_stopping {
-            self.cancelled_steps = process_tree::below_child(self.pid);
+            self.cancelled_sessions = process_tree::sessions_from(self.pid);
         }
         self.ask_to_end(signal, kill_after);
         if was_stopping {
@@ -344,14 +344,10 @@ impl Job {
         self.was_asked_to_end(signal, Reached::All);
     }
 
-    /// Whether a step may still be at work after a cancel has ended CMD. Such a step has become our
-    /// child, or is below one that has. Call this only while there is a child.
-    pub(super) fn may_have_cancelled_step(&self) -> bool {
-        let Some(steps) = &self.cancelled_steps else { return true };
-        let Some(this) = ProcessHandle::this() else { return true };
-        let children = this.children();
-        // The list can miss a child while others end (proc_tid_children(5)).
-        children.is_empty() || children.iter().any(|child| steps.contains(child))
+    /// Whether all that is left after a cancel has detached itself, as a service does. Anything else
+    /// may be a step, or a clean-up whose shell has been killed.
+    pub(super) fn has_only_detached_processes(&self) -> bool {
+        self.cancelled_sessions.as_ref().is_some_and(process_tree::are_children_outside)
     }
 
     fn ask_to_end(&mut self, signal: Signal, kill_after: Duration) {

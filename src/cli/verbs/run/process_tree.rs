@@ -5,9 +5,12 @@
 //! not show distrilock itself, `launcher::check_system` ends `run` with status 71 before it does
 //! anything. `-F` needs no /proc.
 
+use std::collections::BTreeSet;
+
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getpgid, getsid};
 
+use crate::cli::process::children;
 use crate::cli::process::process_list::{GUARD_NAME, ProcessHandle};
 use crate::cli::process::signals::ReceivedSignal;
 use crate::cli::process::snapshot::{Snapshot, descendants};
@@ -68,19 +71,31 @@ fn is_in(process: ProcessHandle, group: Pid) -> bool {
     process.pid().is_some_and(|pid| getpgid(Some(pid)) == Ok(group))
 }
 
-/// The descendants of this child, or `None` if /proc does not show it. Unlike a [`Snapshot`], this
-/// needs no search of /proc, so on a busy host it is still complete before the first signal is due.
-pub(super) fn below_child(child: Pid) -> Option<Vec<ProcessHandle>> {
+/// The sessions of this child and of its descendants, or `None` if /proc does not show the child.
+/// It needs no search of /proc, so it does not delay a signal on a busy host.
+pub(super) fn sessions_from(child: Pid) -> Option<BTreeSet<Pid>> {
     let children = ProcessHandle::this()?.children();
     let root = children.into_iter().find(|process| process.pid() == Some(child))?;
-    let mut found = Vec::new();
-    let mut parents = vec![root];
-    while let Some(parent) = parents.pop() {
-        let children = parent.children();
-        found.extend(&children);
-        parents.extend(children);
+    let mut sessions = BTreeSet::new();
+    let mut unvisited = vec![root];
+    while let Some(process) = unvisited.pop() {
+        sessions.extend(session_of(process));
+        unvisited.extend(process.children());
     }
-    Some(found)
+    Some(sessions)
+}
+
+/// Whether all of our children are known to be outside these sessions.
+pub(super) fn are_children_outside(sessions: &BTreeSet<Pid>) -> bool {
+    let Some(this) = ProcessHandle::this() else { return false };
+    let children = this.children();
+    let is_outside = |child| session_of(child).is_some_and(|session| !sessions.contains(&session));
+    // A child that has ended meanwhile has left its own children to us, and the list may lack them.
+    !children.is_empty() && children.into_iter().all(is_outside) && !children::has_one_to_reap()
+}
+
+fn session_of(process: ProcessHandle) -> Option<Pid> {
+    getsid(Some(process.pid()?)).ok()
 }
 
 /// Whether this descendant is alive and would have been ended by the signal. If so, the signal

@@ -128,6 +128,8 @@ pub(super) enum Timer {
     SignalOnce,
     /// What a failed CMD has left behind under `elect` has had its time.
     Leftovers,
+    /// A process that keeps the lock under `-o` may have detached itself by now.
+    Detached,
     /// The end of Lost or Stopping.
     Grace,
 }
@@ -179,6 +181,7 @@ impl Phase {
             // `--max-hold` counts only for processes that need the lock. With `-o`, none do.
             Self::MinHold(_) if facts.has_processes && !options.close => &[Timer::MinHold, Timer::MaxHold],
             Self::MinHold(_) => &[Timer::MinHold],
+            Self::Kept if options.close => &[Timer::MaxHold, Timer::Detached],
             Self::Kept => &[Timer::MaxHold, Timer::Leftovers],
             Self::Lost(..) => &[Timer::Echo, Timer::Grace],
             Self::Stopping(_) => &[Timer::Grace],
