@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use crate::done::Done;
 use crate::hosts::{Host, Node, Server, lock_files, timing};
 use crate::report::Report;
 
@@ -96,6 +97,7 @@ impl fmt::Display for Pace {
 fn measured<T>(node: &Node, work: impl FnOnce() -> T) -> (Pace, T) {
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
+        let running = Done(&done);
         let measuring = scope.spawn(|| {
             let mut session = node.session();
             let mut pace = Pace { latest: Duration::ZERO, valid_min: Duration::MAX };
@@ -110,7 +112,7 @@ fn measured<T>(node: &Node, work: impl FnOnce() -> T) -> (Pace, T) {
             pace
         });
         let result = work();
-        done.store(true, Ordering::Relaxed);
+        drop(running);
         (measuring.join().expect("the daemon answers"), result)
     })
 }

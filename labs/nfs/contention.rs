@@ -13,6 +13,7 @@ use distrilock::internals::{ALONE_NETWORK_MS, ROSTER_CHECKS_PER_LEASE};
 use distrilock_testing::{Dice, V1, eventually};
 use serde_json::json;
 
+use crate::done::Done;
 use crate::fighters::{fighters, waits};
 use crate::host::declare_timing;
 use crate::hosts::{Host, LEASE_SECONDS, Node, Server, eventually_clean, lock_files, sh, timing};
@@ -235,15 +236,6 @@ fn cancel_while_blocked(sessions: &mut [V1; 2], nodes: &[Node; 2], report: &Repo
     let figures = quantiles(&mut times);
     // Not only once the lock is free, or when a call returns that waits for it.
     report.check("a wait that is blocked can be cancelled", times[19] < Duration::from_secs(LEASE_SECONDS), figures);
-}
-
-/// Tells the collectors to stop, even if a fighter fails.
-struct Done<'a>(&'a AtomicBool);
-
-impl Drop for Done<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 /// Contention while names are constantly retired and collectors run and are killed; nothing is left

@@ -12,6 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
+use crate::done::Done;
 use crate::host::STOP_TIME;
 use crate::hosts::{Host, LEASE_SECONDS, Node, Server};
 use crate::partition::{Rival, works_again};
@@ -139,6 +140,7 @@ pub(crate) fn hung_server(server: &Server, report: &Report) {
     let local = host.daemon_as(report, None, "/run/local", &[]);
     let (remote_load, local_load, done) = (Load::default(), Load::default(), AtomicBool::new(false));
     thread::scope(|scope| {
+        let running = Done(&done);
         let loaded = Instant::now();
         for _ in 0..3 {
             scope.spawn(|| remote_load.run(&node, 5, &done));
@@ -172,7 +174,7 @@ pub(crate) fn hung_server(server: &Server, report: &Report) {
         works_again(&node, report, healed);
         let before = remote_load.grants();
         eventually("the load goes on", || remote_load.grants() > before + 100);
-        done.store(true, Ordering::Relaxed);
+        drop(running);
     });
     let slowest = Duration::from_millis(local_load.slowest_ms.load(Ordering::Relaxed));
     report.check("and never waited for the server", slowest < NOT_HUNG, format!("the slowest took {slowest:?}"));

@@ -15,6 +15,7 @@ mod command;
 mod common;
 mod contention;
 mod delegations;
+mod done;
 mod hosts;
 mod idle;
 mod limited;

@@ -13,6 +13,7 @@ use rustls::SupportedCipherSuite;
 use rustls::crypto::ring::ALL_CIPHER_SUITES;
 use serde_json::{Value, json};
 
+use crate::done::Done;
 use crate::hosts::{Server, sh};
 use crate::report::Report;
 
@@ -127,6 +128,7 @@ fn many(manager: &mut Manager, authority: &Authority, report: &Report) {
     report.figure("1,000 handshakes with a lock each", format!("{:.1?}", began.elapsed()));
     let (over, came, failed) = (AtomicBool::new(false), AtomicUsize::new(0), AtomicUsize::new(0));
     let lost = thread::scope(|scope| {
+        let running = Done(&over);
         scope.spawn(|| {
             while !over.load(Ordering::Relaxed) {
                 let began = Instant::now();
@@ -154,7 +156,7 @@ fn many(manager: &mut Manager, authority: &Authority, report: &Report) {
                 lost += all.join().expect("it counts");
             });
         }
-        over.store(true, Ordering::Relaxed);
+        drop(running);
         lost
     });
     report.check("no session was lost", lost == 0, format!("{lost} in {RESTARTS} restarts"));

@@ -17,6 +17,7 @@ use distrilock_testing::{V1, comes_true, eventually};
 use serde_json::{Value, json};
 
 use crate::booted::Booted;
+use crate::done::Done;
 use crate::host::{STOP_TIME, declare_timing};
 use crate::hosts::{LEASE_SECONDS, Server, sh};
 use crate::partition::Rival;
@@ -215,6 +216,7 @@ fn restarted(hosts: &[Booted; 3], report: &Report) {
     let before = main_process(a);
     let done = AtomicBool::new(false);
     let (refusals, granted) = thread::scope(|scope| {
+        let running = Done(&done);
         let rival = scope.spawn(|| {
             let mut session = session(b);
             let mut refusals = 0_u32;
@@ -233,7 +235,7 @@ fn restarted(hosts: &[Booted; 3], report: &Report) {
         }
         let reply = holder.request(json!({"op": "verify", "lock": "restart"}));
         report.check("the session goes on, and its lock is real", reply["ok"] == true, reply);
-        done.store(true, Ordering::Relaxed);
+        drop(running);
         rival.join().expect("it is answered")
     });
     report.check("the rival was always refused", !granted && refusals > 0, format!("{refusals} refusals"));
