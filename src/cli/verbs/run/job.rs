@@ -119,8 +119,8 @@ pub(super) struct Job {
     asked_to_end: BTreeMap<Signal, EndRequest>,
     /// The processes that [`Job::terminate`] has found, so that SIGKILL needs no new search.
     known: Stop,
-    /// The sessions in which CMD and its steps worked at the first [`Job::cancel`], if that is known.
-    /// A step can have one of its own, as under su(1).
+    /// The sessions in which CMD and its steps worked at the first [`Job::cancel`], if that is
+    /// known. A step can have one of its own, as under su(1).
     cancelled_sessions: Option<BTreeSet<Pid>>,
 }
 
@@ -344,8 +344,8 @@ impl Job {
         self.was_asked_to_end(signal, Reached::All);
     }
 
-    /// Whether all that is left after a cancel has detached itself, as a service does. Anything else
-    /// may be a step, or a clean-up whose shell has been killed.
+    /// Whether all that is left after a cancel has detached itself, as a service does. Anything
+    /// else may be a step, or a clean-up whose shell has been killed.
     pub(super) fn has_only_detached_processes(&self) -> bool {
         self.cancelled_sessions.as_ref().is_some_and(process_tree::are_children_outside)
     }
