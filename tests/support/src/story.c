@@ -1,6 +1,7 @@
 // Preloaded into the programs of a story, whose time is kept in the file that STORY_CLOCK names.
 // Under libfaketime, the command never hears its daemon, and a daemon reads the true time from its
-// directory. tests/support/src/story.rs and tests/scheduled/stage.py write the file.
+// directory. The file is written by tests/support/src/story.rs, tests/scheduled/stage.py and
+// labs/years/run.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
