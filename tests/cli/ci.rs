@@ -265,6 +265,20 @@ fn a_step_that_ignores_the_cancel_keeps_the_lock_with_close() {
     eventually("the lock is free", || peek(&daemon)["locked"] == false);
 }
 
+/// The step ignores SIGTERM once it has had one, as timeout(1) does. The script waits for that.
+#[test]
+fn a_step_that_ignores_a_repeated_cancel_keeps_the_lock_with_close() {
+    let daemon = Daemon::start();
+    let folder = TempDir::new().unwrap();
+    let mut shell = step(&daemon, r#"exec $D run --ci -o x -c "$SCRIPT""#);
+    shell.env("SCRIPT", r#"trap 'until test -e stops; do sleep 0.02; done; exit 1' TERM; sh -c "$STEP" & wait"#);
+    shell.env("STEP", format!("stop() {{ trap '' TERM; touch stops; }}; {}", JOB.replace("got $s", "got $s; stop")));
+    shell.current_dir(folder.path());
+    let mut job = Running::start(shell);
+    cancel_until_script_has_ended(&daemon, &mut job);
+    assert_stops_in_peace(&daemon, &job, "TERM");
+}
+
 /// A service that has detached itself is no step. Under `-o`, it keeps the lock neither by itself,
 /// nor after a step that has cleaned up, even if it catches the cancel and lives on.
 #[test]
