@@ -96,7 +96,8 @@ class ForksTest(unittest.TestCase):
             turns.append(len(_forks._turns))
             raise socket.gaierror()
 
-        user = pwd.getpwuid(0)
+        # A container may have no list of users.
+        user = pwd.struct_passwd(("root", "x", 0, 0, "", "/root", "/bin/sh"))
 
         def find(_: int) -> object:
             turns.append(len(_forks._turns))
