@@ -11,6 +11,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import Enum
+from itertools import pairwise
 from pathlib import Path
 from random import Random
 
@@ -19,7 +20,7 @@ from periods import DAY, HOUR, MINUTE, UNITS
 from player import Verdict
 from protocol import OncePlayer
 from real_clients import INCIDENTS, command_environment
-from rules import late_after_s
+from rules import late_after_s, serves_after_s
 from stage import TIMEOUT, Broken, Stage, compile_story
 
 #: The last release that keeps no incidents. It has to read the records all the same.
@@ -76,8 +77,7 @@ class Overdue:
 
 @dataclass
 class Weeks:
-    #: Each start, with the number of the period for which cron or the administrator means it.
-    starts: list[tuple[Run, int]] = field(default_factory=list)
+    starts: list[Run] = field(default_factory=list)
     checks_s: list[int] = field(default_factory=list)
 
 
@@ -116,7 +116,7 @@ def generate(seed: int) -> Weeks:
             run = Run(
                 at_s, per, key, counts=counts, end=end, is_forced=is_forced, late_after=late_after, takes_s=takes_s
             )
-            weeks.starts.append((run, number))
+            weeks.starts.append(run)
             at_s += takes_s + random.randrange(MINUTE, period_s // 4, MINUTE)
             is_retried = end is not End.SUCCESS and at_s < cron_s + 0.8 * period_s and random.random() < retries
             end = random.choice([End.SUCCESS, End.SUCCESS, End.FAILURE]) if is_retried else None
@@ -134,7 +134,7 @@ def check(stage: Stage, release: str) -> Mail:
     return Mail(stage.time_s, done.returncode, (done.stdout + done.stderr).splitlines())
 
 
-def play(stage: Stage, weeks: Weeks) -> tuple[list[tuple[Run, int]], list[Mail]]:
+def play(stage: Stage, weeks: Weeks) -> tuple[list[Run], list[Mail]]:
     """Returns the starts that were not skipped, and what each check has said."""
     stage.next_history()
     runs = []
@@ -149,11 +149,11 @@ def play(stage: Stage, weeks: Weeks) -> tuple[list[tuple[Run, int]], list[Mail]]
                 raise Broken(f"0.8 judges the record otherwise: {earlier}")
         stage.set_time(time_s)
 
-    for run, number in weeks.starts:
+    for run in weeks.starts:
         advance(run.at_s)
         player = OncePlayer(stage, run)
         if player.start() is Verdict.RUNS:
-            runs.append((run, number))
+            runs.append(run)
             advance(run.at_s + run.takes_s)
         player.finish()
         stage.release()
@@ -161,38 +161,44 @@ def play(stage: Stage, weeks: Weeks) -> tuple[list[tuple[Run, int]], list[Mail]]
     return runs, mails
 
 
-def what_follows(runs: list[tuple[Run, int]], index: int) -> tuple[float, bool]:
-    """Returns when the next run began, and whether it is for the same period or key."""
-    if index + 1 == len(runs):
-        return float("inf"), False
-    (run, number), (following, its_number) = runs[index : index + 2]
-    return following.at_s, following.named_key == run.named_key if run.named_key else its_number == number
+def next_start_s(runs: list[Run], index: int) -> float:
+    return runs[index + 1].at_s if index + 1 < len(runs) else float("inf")
 
 
-def overdue_repairs(runs: list[tuple[Run, int]]) -> list[Overdue]:
+def first_tries(runs: list[Run]) -> dict[int, Run]:
+    """Returns the first try of each failed run that the next one repeats, by that run's index."""
+    found: dict[int, Run] = {}
+    for index, (run, following) in enumerate(pairwise(runs)):
+        first_try = found.get(index - 1, run)
+        if run.named_key:
+            is_repeated = following.named_key == run.named_key
+        else:
+            # A length has no periods, so even the next start by cron can be a repeat.
+            is_repeated = first_try.at_s > serves_after_s(following)
+        if run.end is not End.SUCCESS and is_repeated:
+            found[index] = first_try
+    return found
+
+
+def overdue_repairs(runs: list[Run]) -> list[Overdue]:
     overdue = []
-    first_try_s = None
-    for index, (run, _) in enumerate(runs):
-        next_s, is_repeated = what_follows(runs, index)
-        if run.end is End.SUCCESS or not is_repeated:
-            first_try_s = None
-            continue
-        first_try_s = first_try_s or run.at_s
-        repeat, _ = runs[index + 1]
-        until_s = next_s + repeat.takes_s if repeat.end is End.SUCCESS else what_follows(runs, index + 1)[0]
-        dated_s = next_s if run.end is End.CUT_OFF else run.at_s + run.takes_s
-        overdue.append(Overdue(max(next_s, first_try_s + REPAIR_S), until_s, dated_s, bool(run.named_key)))
+    for index, first_try in first_tries(runs).items():
+        run, repeat = runs[index : index + 2]
+        until_s = repeat.at_s + repeat.takes_s if repeat.end is End.SUCCESS else next_start_s(runs, index + 1)
+        dated_s = repeat.at_s if run.end is End.CUT_OFF else run.at_s + run.takes_s
+        overdue.append(Overdue(max(repeat.at_s, first_try.at_s + REPAIR_S), until_s, dated_s, bool(run.named_key)))
     return overdue
 
 
-def troubles_of(runs: list[tuple[Run, int]]) -> list[Trouble]:
+def troubles_of(runs: list[Run]) -> list[Trouble]:
     troubles = []
-    for index, (run, _) in enumerate(runs):
-        next_s, is_repeated = what_follows(runs, index)
+    repeated = first_tries(runs)
+    for index, run in enumerate(runs):
+        next_s = next_start_s(runs, index)
         if run.end is not End.SUCCESS:
             ended_s = run.at_s + run.takes_s
             dated_s = next_s if run.end is End.CUT_OFF else ended_s
-            troubles.append(Trouble(Kind.FAILURE, ended_s, dated_s, next_s, is_repeated))
+            troubles.append(Trouble(Kind.FAILURE, ended_s, dated_s, next_s, index in repeated))
         late_s = run.at_s + (late_after_s(run) or 0)
         if next_s > late_s:
             troubles.append(Trouble(Kind.GAP, late_s, late_s, next_s))
@@ -256,7 +262,7 @@ def main() -> int:
             if fault := fault_of(troubles, overdue_repairs(runs), mails):
                 seen["failing"] += 1
                 print(f"FAILED: {fault}")
-                events: list[Run | Check] = [*(run for run, _ in runs), *(Check(mail.at_s) for mail in mails)]
+                events: list[Run | Check] = [*runs, *(Check(mail.at_s) for mail in mails)]
                 for event in sorted(events, key=lambda each: each.at_s):
                     print(f"    {shown(event)}")
                 repeat = f"tests/scheduled/run weeks --seed {seed} --count 1"
