@@ -281,7 +281,8 @@ const commands = {
 };
 
 function failed(error: unknown): void {
-  console.error(error);
+  // The model of scheduled jobs takes each line on stderr for a message of the library.
+  if (error !== WORK_ERROR) console.error(error);
   if (error === waiting.signal.reason) say({ result: "cancelled" });
   else if (error === WORK_ERROR) say({ result: "work_failed" });
   else if (error instanceof IncompleteHistoryError) say({ result: "incomplete", names: locksOf(error.history) });
