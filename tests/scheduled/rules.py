@@ -278,6 +278,9 @@ class Model:
         latest = [self.names[name][-1].run for name in run.names]
         if any(each.end is End.SUCCESS for each in latest):
             return False
+        # If CMD cannot be started, the command sends no `begin`, which would record the period.
+        if any(each.end is End.NOT_STARTED and each.client == COMMAND for each in latest):
+            return False
         keys = {recorded_key(each) for each in latest}
         if None in keys or keys == {run.named_key}:
             return False
