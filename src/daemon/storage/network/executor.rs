@@ -503,3 +503,32 @@ fn lost_as_gone(network: &Network, result: CallResult) -> CallResult {
     }
     result
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Both lock the main range for reading, so that range does not keep them apart.
+    #[test]
+    fn shared_holders_and_slots_exclude_each_other() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock_dir = LockDirectory::with_lease(directory.path().into());
+        let name = LockName::parse(b"n").unwrap();
+        let open = || {
+            let mut executor = NetworkExecutor::new(&lock_dir, lock_dir.network().unwrap(), &name, None);
+            assert_eq!(executor.open(OFlag::O_RDWR | OFlag::O_CREAT), CallResult::Yes);
+            executor
+        };
+        let (mut reader, mut taker) = (open(), open());
+        assert_eq!(reader.lock(Mode::Shared), CallResult::Yes);
+        assert_eq!(taker.make_call(Call::LockTurn, None), CallResult::No);
+        assert_eq!(reader.unlock(), CallResult::Yes);
+
+        for call in [Call::LockTurn, Call::LockHeld, Call::LockNumber(2)] {
+            assert_eq!(taker.make_call(call, None), CallResult::Yes);
+        }
+        assert!(matches!(taker.make_call(Call::LockSlots(2, 1), None), CallResult::Slots(_)));
+        assert_eq!(taker.make_call(Call::UnlockTurn, None), CallResult::Yes);
+        assert_eq!(reader.lock(Mode::Shared), CallResult::No);
+    }
+}
