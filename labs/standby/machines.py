@@ -100,7 +100,15 @@ class Machine:
             ("-device", "virtio-rng-pci"),
         ]
         words = [word for option in options for word in option]
-        self.qemu = subprocess.Popen(["qemu-system-x86_64", "-nodefaults", *words], stdin=subprocess.DEVNULL)
+        command = ["qemu-system-x86_64", "-nodefaults", "-no-reboot", *words]
+        self.qemu = subprocess.Popen(command, stdin=subprocess.DEVNULL)
+        threading.Thread(target=self.switch_on_at_reboot, args=(self.qemu,), daemon=True).start()
+
+    def switch_on_at_reboot(self, qemu: subprocess.Popen[bytes]) -> None:
+        """Each boot gets a new qemu. In the old one, the kernel would need minutes to start, and
+        not seconds. With -no-reboot, qemu exits with status 0 when its guest reboots."""
+        if qemu.wait() == 0:
+            self.switch_on()
 
     def cut_power(self) -> None:
         """The guest loses all that it has not written to its disks, and sends no further packet."""
