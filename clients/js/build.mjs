@@ -9,16 +9,17 @@ const toml = "node_modules/smol-toml";
 // The standard output belongs to npm, which prints the tarball's name there.
 const stdio = ["ignore", 2, 2];
 if (![compiler, toml].every(existsSync)) {
-  // The options of the outer npm are inherited, so they are overridden here.
+  // The options of the outer npm are inherited, so they are overridden here. The compiler's
+  // program for each platform is an optional dependency.
   execSync(
-    "npm ci --prefix . --include=dev --omit=optional --ignore-scripts --prefer-offline --no-dry-run --no-global",
+    "npm ci --prefix . --include=dev --include=optional --ignore-scripts --prefer-offline --no-dry-run --no-global",
     { stdio },
   );
 }
 rmSync("dist", { recursive: true, force: true });
 const compile = (...flags) => execFileSync(process.execPath, [compiler, ...flags], { stdio });
 compile();
-compile("--module", "commonjs", "--moduleResolution", "node10", "--noCheck", "--outDir", "dist/cjs");
+compile("--module", "commonjs", "--moduleResolution", "bundler", "--noCheck", "--outDir", "dist/cjs");
 writeFileSync("dist/cjs/package.json", '{ "type": "commonjs" }\n');
 
 // The thread's program ships as a string: a bundler would leave a file of its own behind.

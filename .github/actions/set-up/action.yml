@@ -12,7 +12,7 @@ runs:
     - uses: mamba-org/setup-micromamba@v3
     - uses: actions/setup-node@v6
       with:
-        node-version: 24
+        node-version: 26
     - shell: bash
       env:
         RUST: ${{ inputs.rust }}

@@ -104,7 +104,7 @@ test("under node-cron, one of two hosts runs the daily job", async (t) => {
   write("daily.mjs", daily.replace("0 3 * * *", "* * * * * *") + told);
   const reports: string[] = [];
   for (const host of [node(t, server, ["daily.mjs"], cwd), node(t, server, ["daily.mjs"], cwd)]) {
-    for (let fired = 0; fired < 2; ) {
+    for (let fired = 0; fired < 2;) {
       const line = await host.line();
       if (line === "fired") fired++;
       else if (line.startsWith("report for 2")) reports.push(line);

@@ -16,8 +16,8 @@ export async function relay(t: TestContext, server: string) {
     const far = createConnection({ port: Number(new URL(server).port), host: "127.0.0.1", noDelay: true });
     for (const each of [near, far]) each.on("error", () => (each === near ? far : near).end());
     near.pipe(far).pipe(near);
-    near.on("data", (bytes) => sent.push(bytes));
-    far.on("data", (bytes) => answered.push(bytes));
+    near.on("data", (bytes: Buffer) => sent.push(bytes));
+    far.on("data", (bytes: Buffer) => answered.push(bytes));
   });
   await once(listener.listen(0, "127.0.0.1"), "listening");
   t.after(() => {

@@ -126,10 +126,7 @@ test("a name is cut at a character, even without TextEncoder, which jsdom lacks"
 test("mocks of the network do not reach the package", async (t) => {
   const { server } = await daemon(t);
   const mocks = {
-    // nock 15 needs this function of Node 22.
-    nock: `Promise.withResolvers ??= (parts = {}) =>
-        ({ promise: new Promise((resolve, reject) => Object.assign(parts, { resolve, reject })), ...parts });
-      const nock = require("${TOOLS}/nock").default; nock.disableNetConnect();
+    nock: `const nock = require("${TOOLS}/nock").default; nock.disableNetConnect();
       nock("http://shop.test").get("/").reply(200, "mocked");
       ask = () => fetch("http://shop.test/").then((reply) => reply.text());`,
     mitm: `require("${TOOLS}/mitm")().on("connect", (socket) => socket.bypass());`,

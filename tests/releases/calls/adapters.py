@@ -36,10 +36,9 @@ incremental = false
 """
 
 TRANSPILE = """\
-const { transpileModule } = require("./node_modules/typescript");
+const { stripTypeScriptTypes } = require("node:module");
 const { readFileSync, writeFileSync } = require("node:fs");
-const compilerOptions = { module: "es2022", target: "es2022" };
-writeFileSync(process.argv[2], transpileModule(readFileSync(process.argv[1], "utf8"), { compilerOptions }).outputText);
+writeFileSync(process.argv[2], stripTypeScriptTypes(readFileSync(process.argv[1], "utf8")));
 """
 
 

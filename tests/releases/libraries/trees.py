@@ -82,7 +82,7 @@ class Release(Tree):
     def node_modules(self) -> Path:
         """The compiler and the types of Node that its users had."""
         folder = self.root / "clients/js"
-        output(*"npm ci --include=dev --omit=optional --ignore-scripts --prefer-offline".split(), cwd=folder)
+        output(*"npm ci --include=dev --include=optional --ignore-scripts --prefer-offline".split(), cwd=folder)
         return folder / "node_modules"
 
 

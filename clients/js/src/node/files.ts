@@ -29,7 +29,7 @@ export function readBytes(path: string, bytesMax: number): Buffer {
   const file = openSync(path, "r");
   try {
     const bytes = Buffer.allocUnsafe(bytesMax + 1);
-    for (let length = 0; length <= bytesMax; ) {
+    for (let length = 0; length <= bytesMax;) {
       const count = readSync(file, bytes, length, bytes.length - length, null);
       if (count === 0) return bytes.subarray(0, length);
       length += count;

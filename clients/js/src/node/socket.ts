@@ -52,7 +52,7 @@ function startThread(): Worker {
   worker.on("online", () => {
     isOnline = true;
   });
-  worker.on("error", (error) => {
+  worker.on("error", (error: Error) => {
     threadFailure = error.message;
   });
   worker.on("exit", () => {

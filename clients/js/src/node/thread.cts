@@ -132,7 +132,7 @@ function serve(socket: Socket, dialed: Dial): void {
   });
   socket.on("error", (error) => tell(failure(error)));
   socket.on("end", () => tell({ kind: "closed", why: "the daemon closed the connection", code: "EOF" }));
-  socket.on("data", (bytes) => {
+  socket.on("data", (bytes: Buffer) => {
     // After an overlong line, the rest is discarded. Closing would free the locks too early.
     if (input.length > lineBytesMax) return;
     input = input.length > 0 ? Buffer.concat([input, bytes]) : bytes;
