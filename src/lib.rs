@@ -70,14 +70,12 @@ pub mod internals {
 }
 
 /// Runs the program `distrilock` with the arguments of this process.
-#[must_use]
 pub fn command_main() -> ExitCode {
     abort_on_panic();
     cli::main()
 }
 
 /// Runs the program `distrilockd` with the arguments of this process.
-#[must_use]
 pub fn daemon_main() -> ExitCode {
     abort_on_panic();
     // This program starts itself as a helper: the daemon to delete a lock file on a network file

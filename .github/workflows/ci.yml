@@ -26,5 +26,5 @@ jobs:
       - uses: ./.github/actions/set-up
         with:
           # Each release of Rust brings new lints, which must not fail an unrelated change.
-          rust: "1.95.0"
+          rust: "1.100.1"
       - run: .ci/run

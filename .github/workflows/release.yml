@@ -47,7 +47,7 @@ jobs:
     needs: tag
     runs-on: ubuntu-24.04
     # Debian 12, since a package needs libraries as new as those with which it was built.
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v6
@@ -56,7 +56,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v6
         with:
-          node-version: 24
+          node-version: 26
       # The static programs contain this system's glibc.
       - run: apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get upgrade -y -qq
       # The clone belongs to the runner's user, and the container runs as root.
@@ -142,7 +142,7 @@ jobs:
       # Trusted publishing needs npm 11.5.1 or newer: https://docs.npmjs.com/trusted-publishers
       - uses: actions/setup-node@v6
         with:
-          node-version: 24
+          node-version: 26
           registry-url: https://registry.npmjs.org
       - run: npm publish "./distrilock-${GITHUB_REF_NAME#v}.tgz"
 

@@ -31,7 +31,6 @@ use process::given_signals;
 use text::terminal::is_dumb;
 use text::{hint, output, stderr};
 
-#[must_use]
 pub(crate) fn main() -> ExitCode {
     let status = act();
     stderr::finish();

@@ -3,8 +3,6 @@
 //! `tracing-journald` knows only one path, so the test makes its journald in a mount namespace of
 //! its own, user_namespaces(7), in which it runs itself again.
 
-#![expect(clippy::unwrap_used, reason = "a test")]
-
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};

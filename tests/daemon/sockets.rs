@@ -2,8 +2,6 @@
 //!
 //! The test runs itself again through a shell, which puts the descriptors in their places.
 
-#![expect(clippy::unwrap_used, reason = "a test")]
-
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixDatagram, UnixListener};

@@ -15,9 +15,8 @@ fn run(example: &str, server: &str) -> Output {
 
 /// Runs an example of a user with this directory of configurations.
 fn output(example: &str, folder: &Path, server: &str) -> Output {
-    let test = std::env::current_exe().expect("a test has a path");
-    // target/PROFILE/deps/TEST and target/PROFILE/examples/EXAMPLE
-    let program = test.ancestors().nth(2).expect("a profile's folder").join("examples").join(example);
+    // Cargo puts the directory of the examples beside the programs.
+    let program = Path::new(env!("CARGO_BIN_EXE_distrilock")).with_file_name("examples").join(example);
     let output = Command::new(&program).env("XDG_CONFIG_HOME", folder).env("DISTRILOCK_SERVER", server).output();
     output.unwrap_or_else(|error| panic!("{}: {error}: build it with cargo build --examples", program.display()))
 }

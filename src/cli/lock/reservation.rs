@@ -3,7 +3,6 @@
 //!
 //! A reservation is a pause that lets some identities pass (`pause --allow`).
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -27,7 +26,7 @@ const ANSWERED_WITHIN: Duration = Duration::from_millis(500);
 static IS_EXPLAINED: AtomicBool = AtomicBool::new(false);
 
 /// Explains a wait, with `--verbose`, at a terminal or in a CI job.
-pub(super) async fn explain_wait(client: &Client, options: &AcquireOptions) -> Infallible {
+pub(super) async fn explain_wait(client: &Client, options: &AcquireOptions) -> ! {
     sleep(WAIT_EXPLAINED_AFTER).await;
     if options.verbose || has_reader() {
         explain(client, options).await;

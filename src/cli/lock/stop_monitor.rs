@@ -3,7 +3,6 @@
 //! the *monitor*, gets a copy of the connection. It ends the session when something arrives that
 //! the stopped parent does not read. The parent queues again when it is continued.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -37,7 +36,7 @@ pub(super) async fn unless_stopped<T>(connection: OwnedFd, wait: impl Future<Out
         // If the monitor cannot be started, a stopped process keeps its grant, like a frozen
         // holder.
         monitor.0 = spawn(connection).ok();
-        pending::<Infallible>().await
+        pending::<!>().await
     };
     let ended = tokio::select! {
         biased;

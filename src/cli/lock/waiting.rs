@@ -11,7 +11,6 @@
 //!
 //! The lines in a log are there so that nobody suspects a hang.
 
-use std::convert::Infallible;
 use std::env;
 use std::future::pending;
 use std::time::Duration;
@@ -65,9 +64,9 @@ fn is_log_read(verbose: bool) -> bool {
 
 /// Tells a log when a pool has changed so that it cannot serve the request. The daemon refuses such
 /// a request after 30 s (docs/reference/protocol.md), which may be before the next regular line.
-pub(super) async fn log_mismatches(client: &Client, options: &AcquireOptions, audience: Audience<'_>) -> Infallible {
+pub(super) async fn log_mismatches(client: &Client, options: &AcquireOptions, audience: Audience<'_>) -> ! {
     if options.pool.is_empty() || !audience.is_log() || !is_log_read(options.verbose) {
-        return pending().await;
+        pending::<!>().await;
     }
     let began = Instant::now();
     // Each pool, and whether its current mismatch has been logged.
@@ -98,10 +97,10 @@ pub(crate) async fn show(
     given: &Names,
     audience: Audience<'_>,
     verbose: bool,
-) -> Infallible {
+) -> ! {
     let is_logged = audience.is_log();
     if is_logged && !is_log_read(verbose) {
-        return pending().await;
+        pending::<!>().await;
     }
     let mut answer = LastAnswer::default();
     show_with(audience, async |waited| {
@@ -122,10 +121,7 @@ pub(crate) async fn show(
 /// Shows a wait until it is dropped. `describe` gets the time waited so far, and returns the line
 /// if there is one. The line is escaped here, or by the function of [`Audience::ServiceManager`].
 /// Unlike [`show`], this writes to any log; `drain` calls it directly.
-pub(crate) async fn show_with(
-    audience: Audience<'_>,
-    mut describe: impl AsyncFnMut(Duration) -> Option<String>,
-) -> Infallible {
+pub(crate) async fn show_with(audience: Audience<'_>, mut describe: impl AsyncFnMut(Duration) -> Option<String>) -> ! {
     let began = Instant::now();
     // Only a terminal has a line that is rewritten in place.
     let mut line = match audience {

@@ -3,7 +3,6 @@
 //! inheritable here.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::env;
 use std::ffi::{CString, OsStr, OsString};
 use std::fs::{self, File, OpenOptions};
@@ -96,7 +95,7 @@ pub(crate) fn become_program(command: &mut Command, given: GivenSignals) -> io::
 }
 
 /// Calls execve(2) without the standard library, which would reset SIGPIPE.
-fn execute(command: &Command) -> io::Result<Infallible> {
+fn execute(command: &Command) -> io::Result<!> {
     let mut environment: BTreeMap<OsString, OsString> = env::vars_os().collect();
     for (name, value) in command.get_envs() {
         match value {
@@ -110,7 +109,7 @@ fn execute(command: &Command) -> io::Result<Infallible> {
     let arguments = [vec![program.clone()], arguments?].concat();
     let variables = environment.iter().map(|(name, value)| text(&[name.as_bytes(), b"=", value.as_bytes()].concat()));
     let variables: io::Result<Vec<CString>> = variables.collect();
-    Ok(execvpe(&program, &arguments, &variables?)?)
+    execvpe(&program, &arguments, &variables?).map_err(io::Error::from)
 }
 
 /// Says why a program did not run, and returns the exit status for that.

@@ -4,7 +4,6 @@
 //! The daemon's side is here as well: it starts and watches the keeper, and prepares the lock
 //! directory for the case that both are killed.
 
-use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -78,7 +77,7 @@ impl Keeper {
 
     /// Logs and records a problem if the keeper could not be started, or as soon as it is killed.
     /// This never returns, because the daemon goes on serving without a keeper.
-    pub(super) async fn watch(&mut self, problems: &RecordedProblems) -> Infallible {
+    pub(super) async fn watch(&mut self, problems: &RecordedProblems) -> ! {
         if let Some(why) = self.await_failure().await {
             tracing::error!(
                 MESSAGE_ID = ids::NO_KEEPER,

@@ -30,7 +30,7 @@ impl NewsWriter {
         } else if fresh.is_empty() {
             return Ok(self.end);
         }
-        let lines: Vec<u8> = fresh.iter().flat_map(|news| json(news).into_iter().chain([b'\n'])).collect();
+        let lines: Vec<u8> = fresh.iter().flat_map(|news| json(news).into_iter().chain(*b"\n")).collect();
         let end = append(file, Log::News(page), self.end, &lines)?;
         self.end = if news.is_empty() { None } else { Some(end) };
         self.logged.extend(fresh.into_iter().cloned());

@@ -35,7 +35,10 @@ def rust_libraries(tree: Tree, build: str, crates: list[str]) -> list[str]:
     # Of two versions of a crate, such as nix, the project's own is the later one.
     artifacts.sort(key=lambda each: [int(n) for n in re.findall(r"\d+", re.split("[#@]", each["package_id"])[-1])])
     rlibs = {each["target"]["name"]: Path(file) for each in artifacts for file in each["filenames"] if ".rlib" in file}
-    return [f"-Ldependency={rlibs['tokio'].parent}", *(f"--extern={name}={rlibs[name]}" for name in crates)]
+    # Cargo builds each crate in a directory of its own.
+    directories = {Path(file).parent for each in artifacts for file in each["filenames"]}
+    search_flags = [f"-Ldependency={directory}" for directory in sorted(directories)]
+    return search_flags + [f"--extern={name}={rlibs[name]}" for name in crates]
 
 
 def of_rust(release: Release, today: Tree, excused: Excused) -> int:

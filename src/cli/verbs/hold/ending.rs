@@ -3,7 +3,6 @@
 //! left after `--kill-after`, whatever their own settings say.
 
 use std::cell::OnceCell;
-use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::thread;
@@ -100,7 +99,7 @@ async fn stop(unit: &str, bound: &OnceCell<Vec<String>>) -> bool {
 
 /// Kills the units at the deadline, or as soon after it as they are known. Killing may fail, so
 /// this repeats it and never returns: the caller drops it once the units have stopped.
-async fn kill_at_deadline(bound: &OnceCell<Vec<String>>, deadline: impl Future<Output = ()>) -> Infallible {
+async fn kill_at_deadline(bound: &OnceCell<Vec<String>>, deadline: impl Future<Output = ()>) -> ! {
     deadline.await;
     let bound = loop {
         match bound.get() {

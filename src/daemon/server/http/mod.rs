@@ -37,7 +37,6 @@ mod site;
 mod socket;
 mod upgrade;
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -104,7 +103,7 @@ async fn serve_at(
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                 *locked(accepted_ref) = Some((hyper::upgrade::on(&mut request), who));
             }
-            Ok::<_, Infallible>(response)
+            Ok::<_, !>(response)
         }
     });
     let connection = hyper::server::conn::http1::Builder::new()

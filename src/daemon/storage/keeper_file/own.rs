@@ -172,7 +172,7 @@ impl KeeperFile {
             let is_scheduled = retry_at_ms > 0;
             if is_scheduled && Moment(retry_at_ms) <= clock::now() { Some(0) } else { None }
         };
-        self.retry_at_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, clear_if_due).is_ok()
+        self.retry_at_ms.try_update(Ordering::Relaxed, Ordering::Relaxed, clear_if_due).is_ok()
     }
 
     fn schedule_retry(&self) {

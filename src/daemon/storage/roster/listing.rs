@@ -51,7 +51,7 @@ impl Listing {
     #[inline]
     pub(in crate::daemon::storage) fn release(&self) {
         let entry = &self.0;
-        let Ok(flags_before) = entry.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, flags_after_release) else {
+        let Ok(flags_before) = entry.flags.try_update(Ordering::SeqCst, Ordering::SeqCst, flags_after_release) else {
             return;
         };
         let was_queued = flags_before & QUEUED != 0;
@@ -132,10 +132,7 @@ impl ListEntry {
     /// Returns the new flags. The update is atomic, so that a concurrent grant either keeps the
     /// name listed or finds it removed.
     fn sweep(&self) -> u8 {
-        let update =
-            self.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |flags| Some(flags_after_sweep(flags)));
-        // The update cannot fail, and both variants carry the previous flags.
-        let (Ok(flags_before) | Err(flags_before)) = update;
+        let flags_before = self.flags.update(Ordering::SeqCst, Ordering::SeqCst, flags_after_sweep);
         flags_after_sweep(flags_before)
     }
 }

@@ -3,7 +3,6 @@
 //! is lost. Meanwhile it answers the script's later commands (`holder_socket`), and other commands
 //! on this host that want one of its names (`lock::script_holders`).
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -193,7 +192,7 @@ impl<'a> DetachedHold<'a> {
 }
 
 /// Asks the daemon, once for each caller, whether all locks are still held.
-async fn verify_for_each(mut callers: UnboundedReceiver<Caller>, lock: &AcquiredLock) -> Infallible {
+async fn verify_for_each(mut callers: UnboundedReceiver<Caller>, lock: &AcquiredLock) -> ! {
     let AcquiredLock { client, held } = lock;
     while let Some(caller) = callers.recv().await {
         let server = client.server().clone();
