@@ -5,9 +5,10 @@ use std::env;
 use std::path::PathBuf;
 
 fn main() {
-    // TARGET/PROFILE/build/PACKAGE/out
+    // TARGET/PROFILE/build/PACKAGE/HASH/out
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
-    let profile = out.ancestors().nth(3).expect("it is in a profile's folder");
+    let builds = out.ancestors().find(|directory| directory.ends_with("build")).expect("it is below `build`");
+    let profile = builds.parent().expect("it is in a profile's folder");
     println!("cargo::rustc-env=PROGRAMS={}", profile.display());
     println!("cargo::rustc-env=SCRATCH={}", profile.with_file_name("tmp").display());
 }
