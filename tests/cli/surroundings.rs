@@ -138,8 +138,9 @@ fn descriptors_run_out() {
     let daemon = Daemon::start();
     let server = daemon.tcp();
     for limit in 4..=20 {
-        let limited = ["prlimit".to_owned(), format!("--nofile={limit}:{limit}")];
-        let limited: Vec<&str> = limited.iter().map(String::as_str).collect();
+        // The linker needs descriptor 3, which a caller of the tests such as `time -o` leaves open.
+        let script = format!("exec prlimit --nofile={limit}:{limit} \"$@\" 3>&-");
+        let limited = ["sh", "-c", &script, "sh"];
         let run = ended(through(&limited, &server, &["run", "x", "echo", "ran"]));
         assert_eq!((run.code(), run.out.as_str()), (71, ""), "{limit}: {}", run.err);
         assert!(run.err.contains("ulimit -n") && run.err.lines().count() == 1, "{limit}: {}", run.err);
