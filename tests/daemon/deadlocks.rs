@@ -1,7 +1,7 @@
 //! Sessions that keep each other waiting for good: a request of each such cycle is refused, nothing
 //! else is, and looking for them delays nobody, however entangled sessions are.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use distrilock_testing::{Daemon, Manager, V1, raise_descriptor_limit};
 use serde_json::{Value, json};
@@ -355,18 +355,18 @@ fn a_common_lock() {
             client.acquire(&format!("own{n}"));
         }
         let before = daemon.cpu();
-        let began = Instant::now();
+        // All requests go out before a reply is read. On a busy machine, thousands of round trips
+        // would take many seconds, and the daemon's periodic work in that time would count too.
         for client in &mut crowd {
-            waits(client, &wish("common"));
+            client.send(&wish("common"));
+            client.send(&json!({"id": "after", "op": "ping"}));
+        }
+        for client in &mut crowd {
+            assert_eq!(client.receive()["id"], "after");
         }
         detector_has_looked(&daemon.tcp(), "crowd");
-        (daemon.cpu() - before, began.elapsed())
+        daemon.cpu() - before
     };
-    let (without, _) = run(false);
-    let (with, elapsed) = run(true);
-    // Background threads go on working while a busy machine keeps this test from sending. The
-    // detector's searches and its reviews may each take a tenth of that time.
-    let periodic = elapsed.saturating_sub(with) / 5;
-    let limit = 3 * without + Duration::from_millis(300) + periodic;
-    assert!(with < limit, "{with:?} in {elapsed:?} with own locks, {without:?} without");
+    let (without, with) = (run(false), run(true));
+    assert!(with < 3 * without + Duration::from_millis(300), "{with:?} with own locks, {without:?} without");
 }
