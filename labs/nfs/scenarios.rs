@@ -47,6 +47,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "work", together: false, machines: &[V40, NEW_V41], run: work },
     Scenario { name: "crash", together: false, machines: &[V40, NEW_V42], run: crash },
     Scenario { name: "pools", together: false, machines: &[V42], run: pools },
+    Scenario { name: "settings", together: false, machines: ALL_VERSIONS, run: settings },
     Scenario { name: "stranded", together: false, machines: &[V42], run: stranded::lock_stays_closed },
     Scenario { name: "nocto", together: false, machines: &[V42], run: nocto::a_job_succeeds_once },
     Scenario { name: "records", together: false, machines: &[V42], run: records },
@@ -58,7 +59,6 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "gone", together: true, machines: OLD, run: loss::gone },
     Scenario { name: "hung", together: true, machines: OLD, run: loss::hung_server },
     Scenario { name: "board", together: true, machines: ALL_VERSIONS, run: board::who_holds },
-    Scenario { name: "settings", together: true, machines: ALL_VERSIONS, run: name_settings::on_two_hosts },
     Scenario { name: "weights", together: true, machines: &[V42], run: weights::on_two_hosts },
     Scenario { name: "crowd", together: true, machines: BOTH_WITH_SESSIONS, run: loss::crowd },
     Scenario { name: "mounts", together: true, machines: OLD, run: mounts::refused },
@@ -87,6 +87,12 @@ fn work(server: &Server, report: &Report) {
 /// The lab's usual lease is too short for ten jobs on an emulated processor.
 fn pools(server: &Server, report: &Report) {
     server.with_lease(60, || pools::follow(server, report));
+}
+
+/// A change waits 6 seconds for a host that is cut off. On a slow machine, that host's usual lease
+/// would end first, and a daemon without a lease counts as dead and is not named.
+fn settings(server: &Server, report: &Report) {
+    server.with_lease(60, || name_settings::on_two_hosts(server, report));
 }
 
 /// The lab's usual lease is too short for a command on a slow machine.
