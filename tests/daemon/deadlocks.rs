@@ -362,7 +362,8 @@ fn a_common_lock() {
             client.send(&json!({"id": "after", "op": "ping"}));
         }
         for client in &mut crowd {
-            assert_eq!(client.receive()["id"], "after");
+            let reply = client.receive();
+            assert!(reply["id"] == "after" && reply["ok"] == true, "{reply}");
         }
         detector_has_looked(&daemon.tcp(), "crowd");
         daemon.cpu() - before
