@@ -6,11 +6,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use distrilock_testing::queue::enqueue;
-use distrilock_testing::{comes_true, eventually};
+use distrilock_testing::{V1, comes_true, eventually};
 use serde_json::{Value, json};
 
 use crate::hosts::{Host, Node, Server};
-use crate::partition::works_again;
+use crate::partition::{Rival, works_again};
 use crate::report::Report;
 
 const FOLDER: &str = "settings";
@@ -70,15 +70,42 @@ pub(crate) fn on_two_hosts(server: &Server, report: &Report) {
 fn cut_off(report: &Report, host: &Host, first: &Node, second: &Node) {
     let mut holder = first.session();
     holder.acquire("job");
-    let mut waiter = enqueue(second.session(), "job", json!({}));
+    let waiter = enqueue(second.session(), "job", json!({}));
     host.cut();
     let reply = change(first, &pause("job"));
     report.check("a host that is cut off is named", reply["unconfirmed"][0]["node"] == "nb", reply);
     holder.release("job");
     eventually("the silence is noticed", || second.said().contains("does not answer"));
+    returns_to_a_pause(report, host, second, waiter);
+}
+
+/// A lock is paused and released after a host that waits for it has lost its lease. The change does
+/// not wait for that host, which has to find the pause by itself.
+pub(crate) fn beyond_the_lease(server: &Server, report: &Report) {
+    let [a, b] = server.hosts("expired", ["xa", "xb"]);
+    let [first, second] = [&a, &b].map(|host| host.daemon(report, &[]));
+    let mut holder = first.session();
+    holder.acquire("job");
+    let waiter = enqueue(second.session(), "job", json!({}));
+
+    // The first host gets this lock only when the lease of the second has ended.
+    let mut loser = second.session();
+    loser.acquire("lease");
+    let rival = Rival::start(&first.address, "lease", true);
+    b.cut();
+    drop(rival.granted());
+
+    let reply = change(&first, &pause("job"));
+    report.check("a lock is paused without the host that has lost its lease", reply["ok"] == true, reply);
+    holder.release("job");
+    returns_to_a_pause(report, &b, &second, waiter);
+}
+
+/// Heals the link of a host whose `waiter` has asked for the lock `job` before it was paused.
+fn returns_to_a_pause(report: &Report, host: &Host, node: &Node, mut waiter: V1) {
     host.heal();
-    works_again(second, report, Instant::now());
-    eventually("it has the pause", || is_paused(second, "job"));
+    works_again(node, report, Instant::now());
+    eventually("it has the pause", || is_paused(node, "job"));
     let peeked = waiter.request(json!({"op": "peek", "lock": "job"}));
     report.check("it does not grant the lock when it is back", peeked["holders"] == json!([]), peeked);
 }

@@ -48,6 +48,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "crash", together: false, machines: &[V40, NEW_V42], run: crash },
     Scenario { name: "pools", together: false, machines: &[V42], run: pools },
     Scenario { name: "settings", together: false, machines: ALL_VERSIONS, run: settings },
+    Scenario { name: "expired", together: false, machines: ALL_VERSIONS, run: name_settings::beyond_the_lease },
     Scenario { name: "stranded", together: false, machines: &[V42], run: stranded::lock_stays_closed },
     Scenario { name: "nocto", together: false, machines: &[V42], run: nocto::a_job_succeeds_once },
     Scenario { name: "records", together: false, machines: &[V42], run: records },
