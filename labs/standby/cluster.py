@@ -20,6 +20,13 @@ systemctl enable --now distrilock.socket
 distrilock run --retry 1m hello -- true
 """
 
+# Prints each lock delay that the running daemon has logged for a dead one, in milliseconds.
+LOGGED_DELAYS = """
+journalctl --sync
+journalctl --quiet --output cat --output-fields DELAY_MS MESSAGE_ID=090f8cd9b94f4134896977fbf50943dc \\
+    _SYSTEMD_INVOCATION_ID="$(systemctl show --value --property InvocationID distrilock.service)"
+"""
+
 
 def wait_until(what: str, condition: Callable[[], bool], interval: float = 0.1) -> None:
     deadline = time.monotonic() + PATIENCE_SECONDS
@@ -75,6 +82,19 @@ class Cluster:
 
     def client_files(self, client: str) -> str:
         return self.active.pack(f"/etc/distrilock/tls/clients/{client}", "distrilock")
+
+    def add_options(self, options: str) -> None:
+        """Restarts the daemon with further options. They are on the volume, and so move with it."""
+        self.active.run(f"""
+            sed --in-place --follow-symlinks 's/"$/ {options}"/' /etc/default/distrilock
+            sync
+            systemctl restart distrilock.service
+        """)
+
+    def lock_delay(self) -> float:
+        """How long the active host's daemon has withheld locks after its start, in seconds."""
+        delays_ms = [int(word) for word in self.active.run(LOGGED_DELAYS).split()]
+        return max(delays_ms, default=0) / 1000
 
     def wait_for_both_hosts(self) -> None:
         for machine in self.machines:

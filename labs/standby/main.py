@@ -16,6 +16,10 @@ SCENARIOS = ("power", "planned", "reboot", "restart", "cable", "patient")
 JOB = Path(__file__).resolve().parent / "job"
 RETRY = f"--retry {PATIENCE_SECONDS}s"
 
+# The least lock delay that each scenario needs, in seconds. For `patient`, it is the sum of its
+# job's `--silence-max` and `--kill-after`. The other scenarios must have no delay.
+DELAYS_MIN = {"power": 27, "cable": 27, "patient": 120}
+
 # A zone in which it is noon, so that the day of the nightly job does not end during the lab.
 ZONE = f"LAB{time.gmtime().tm_hour - 12:+d}"
 
@@ -90,12 +94,26 @@ def check_hosts(cluster: Cluster, held: str) -> None:
     check("a job without client.toml fails on the standby", answer[0] == 68, answer)
 
 
+def check_delay(tag: str, delay: float, waited: float) -> None:
+    """`delay` is what the new daemon has logged, and `waited` the time until its first grant."""
+    print(f"figure: {tag}: the lock delay was {delay:.1f} s")
+    if tag in DELAYS_MIN:
+        # The daemon logs what is left of the delay, a moment after it has begun.
+        is_long_enough = delay >= DELAYS_MIN[tag] - 1
+        check("the new daemon waits for the old jobs", is_long_enough and waited > delay, (delay, waited))
+    else:
+        check("the new daemon has no lock delay", delay == 0, delay)
+
+
 def change_hosts(tag: str, cluster: Cluster, web1: Client, web2: Client, event: Callable[[], None]) -> None:
     """Plays a scenario: `event` happens under working jobs, whose names end in `tag`."""
     print(f"{time.strftime('%T')} {tag}: {cluster.active.name} is active")
     Path.home().joinpath(tag).mkdir()
     os.chdir(Path.home() / tag)
     first = cluster.active
+    if tag == "patient":
+        # A job's `--silence-max` is shortened unless it fits the daemon's `--dead-after`.
+        cluster.add_options("--dead-after 4m")
     retired = add_client(f"retired-{tag}", cluster)
     status = retired.run(f"run {RETRY} admitted-{tag}", "admitted")
     check("a new client is admitted", status == 0, status)
@@ -122,7 +140,7 @@ def change_hosts(tag: str, cluster: Cluster, web1: Client, web2: Client, event: 
         "leader": f"elect --fence leader-{tag}",
     }
     if tag == "patient":
-        # It outlasts the failover, so only the new daemon's lock delay can keep its rival away.
+        # It can outlast the failover, so only the new daemon's lock delay keeps its rival away.
         contested["backup"] = f"run --fence --silence-max 90s --kill-after 30s {RETRY} backup-{tag}"
     holders = {work: web1.start(options, work, 3600) for work, options in contested.items()}
     for work in [*contested, "interrupted"]:
@@ -161,6 +179,7 @@ def change_hosts(tag: str, cluster: Cluster, web1: Client, web2: Client, event: 
 
     cluster.settle()
     check("the other host is active", cluster.active is not first)
+    check_delay(tag, cluster.lock_delay(), starts("free")[-1].time - began)
     check_hosts(cluster, f"backup-{tag}")
     for work in contested:
         check(f"{work}: two jobs, no overlap", [start.is_alone for start in starts(work)] == [True, True], starts(work))
