@@ -3,8 +3,10 @@
 //! reads a real one.
 
 use std::fs;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::process::Command;
+use std::time::Instant;
 
 use distrilock_testing::{DISTRILOCK, Daemon, V1, command, ended, eventually, write_program};
 use serde_json::{Value, json};
@@ -16,6 +18,27 @@ pub(super) const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cl
 /// The daemon's lines of the history.
 fn told(daemon: &Daemon) -> Vec<String> {
     daemon.log().into_iter().filter(|line| line.contains("SESSION=") && line.contains("HOLDER=")).collect()
+}
+
+/// The value of a field such as `WAITED_MS` in a line of the history.
+#[track_caller]
+fn ms(line: &str, field: &str) -> u128 {
+    let (_, rest) = line.split_once(&format!(" {field}=")).unwrap_or_else(|| panic!("{field}: {line}"));
+    rest.split(' ').next().and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("{field}: {line}"))
+}
+
+/// Lets a wait for a held lock time out, and returns how many milliseconds it can have spent in the
+/// queue. Its time counts from when the daemon reads it, but a busy daemon queues it later.
+fn wait_in_vain(session: &mut V1, lock: &str, wait_ms: u128) -> RangeInclusive<u128> {
+    let start = Instant::now();
+    session.send(&json!({"op": "acquire", "lock": lock, "wait_ms": wait_ms}));
+    session.ping();
+    let queued_by_ms = start.elapsed().as_millis();
+    assert_eq!(session.receive()["error"], "timeout");
+    let ended_by_ms = start.elapsed().as_millis();
+    assert!(ended_by_ms >= wait_ms, "it timed out after {ended_by_ms} ms");
+    // This test and the daemon each round to whole milliseconds.
+    wait_ms.saturating_sub(queued_by_ms + 2)..=ended_by_ms + 2
 }
 
 /// A lock is held for more than a second, and a wait for it times out; another one is held briefly,
@@ -32,8 +55,7 @@ fn what_the_daemon_logs() {
         other.acquire("hot");
         other.release("hot");
     }
-    let refused = other.request(json!({"op": "acquire", "lock": "nightly", "wait_ms": 1200}));
-    assert_eq!(refused["error"], "timeout");
+    let in_queue_ms = wait_in_vain(&mut other, "nightly", 3000);
     holder.release("nightly");
     holder.acquire("precious");
     fs::remove_file(daemon.file("precious")).expect("the test may");
@@ -42,13 +64,10 @@ fn what_the_daemon_logs() {
     let lines = told(&daemon);
     assert_eq!(lines.len(), 3, "{lines:#?}");
     let [waited, held, lost] = &lines[..] else { unreachable!() };
-    let ms = |line: &str, field: &str| -> u64 {
-        let (_, rest) = line.split_once(&format!(" {field}=")).unwrap_or_else(|| panic!("{field}: {line}"));
-        rest.split(' ').next().and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("{field}: {line}"))
-    };
     assert!(waited.contains("LOCK=nightly") && waited.contains("ENDED=\"timed out\""), "{waited}");
     assert!(waited.contains("HOLDER=127.0.0.1:") && waited.contains("PEER=127.0.0.1:"), "{waited}");
-    assert!(ms(waited, "WAITED_MS") >= 1190 && ms(held, "HELD_MS") >= 1190, "{lines:#?}");
+    assert!(in_queue_ms.contains(&ms(waited, "WAITED_MS")), "{in_queue_ms:?}: {waited}");
+    assert!(ms(held, "HELD_MS") >= 3000, "{held}");
     assert!(held.contains("LOCK=nightly") && held.contains("ENDED=released"), "{held}");
     assert!(held.contains(r#"HOLDER="backup\u{202e}@db1, pid 4711, a \"b\"""#), "{held}");
     assert!(held.contains("MODE=exclusive") && ms(held, "WAITED_MS") == 0, "{held}");
@@ -67,16 +86,21 @@ fn a_grant_after_a_wait() {
     let (mut holder, mut second, mut third) =
         (V1::connect(&daemon.tcp()), V1::connect(&daemon.tcp()), V1::connect(&daemon.tcp()));
     holder.acquire("a");
+    let start = Instant::now();
     second.send(&json!({"op": "acquire", "lock": "a", "wait_ms": null}));
     eventually("it waits", || holder.request(json!({"op": "peek", "lock": "a"}))["waiters"] == 1);
-    let refused = third.request(json!({"op": "acquire", "lock": "a", "wait_ms": 1100}));
-    assert_eq!(refused["error"], "timeout");
+    wait_in_vain(&mut third, "a", 1100);
     holder.release("a");
     assert_eq!(second.receive()["ok"], true);
+    let granted_by_ms = start.elapsed().as_millis();
     drop(second);
-    let has = |part: &str| told(&daemon).iter().any(|line| line.contains(part));
-    eventually("the log has the grant", || has("was granted the lock a after 1"));
-    eventually("the log has its end", || has("ENDED=\"session ended\""));
+    let line_with = |part: &str| told(&daemon).into_iter().find(|line| line.contains(part));
+    eventually("the log has the grant", || line_with("was granted the lock a").is_some());
+    eventually("the log has its end", || line_with("ENDED=\"session ended\"").is_some());
+    let grant = line_with("was granted the lock a").expect("it was just found");
+    let waited_ms = ms(&grant, "WAITED_MS");
+    assert!((1100..=granted_by_ms + 2).contains(&waited_ms), "{grant}");
+    assert!(grant.contains(&format!("was granted the lock a after {waited_ms} ms")), "{grant}");
 }
 
 /// All grants and releases, and the ends of sessions; or nothing.
