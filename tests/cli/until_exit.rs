@@ -80,6 +80,7 @@ fn the_lock_belongs_to_the_shell_that_runs_the_line(shell: &'static str) {
         (format!("({line}; exec {line}) | cat; freed"), "freed\n"),
         (format!("{line} -s; {line} 2>/dev/null; echo $?"), "65\n"),
         (format!("$SH -c '{line} || exit; {state}'; freed"), "held\nfreed\n"),
+        (format!("out=$(exec $SH -c '{line} || exit; {state}'); echo $out; freed"), "held\nfreed\n"),
         (format!("({line} || exit; {state}) | cat; freed"), "held\nfreed\n"),
         (format!("for n in 1 2 3 4 5; do ({line} -n || echo busy; :); done"), ""),
     ];

@@ -93,7 +93,9 @@ fn numbers_agree_between_daemons() {
     assert_eq!(slot(&mut a, 4, &json!({}))["ok"], true);
     for other in &mut others {
         for wait in [json!({}), json!({"wait_ms": null})] {
-            let message = refused(&slot(other, 5, &wait), "mismatch");
+            let reply = slot(other, 5, &wait);
+            assert_eq!(reply["pool"], false, "{reply}");
+            let message = refused(&reply, "mismatch");
             assert!(message.contains("4 slots") && message.contains("5 slots"), "{message}");
         }
         let message = refused(&other.request(json!({"op": "acquire", "lock": "gpu", "mode": "shared"})), "mismatch");

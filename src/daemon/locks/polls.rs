@@ -79,4 +79,24 @@ mod tests {
         assert!(waiting.shards.holder(&name, SessionId(1)).is_some());
         assert!(changes() > before);
     }
+
+    /// A hand-over needs an engine that comes to rest, so polls are left to the next process.
+    #[test]
+    fn a_frozen_engine_does_not_poll() {
+        let directory = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let [holding, waiting] = [(); 2].map(|()| Locks::of_directory(directory.path(), runtime.handle()));
+        let name = LockName::parse(b"rig").unwrap();
+        let asked = Asked { name: name.clone(), session: SessionId(1), request: RequestId(1) };
+        for locks in [&holding, &waiting] {
+            locks.submit(&name, Input::Acquire { asked: asked.clone(), want: Want::PLAIN, wait: true }, Source::Daemon);
+        }
+
+        waiting.shards.freeze();
+        holding.submit(&name, Input::Release(asked), Source::Daemon);
+        for timer in [Timer::Retry, Timer::Recheck] {
+            waiting.submit(&name, Input::Elapsed(timer), Source::Daemon);
+        }
+        assert!(waiting.shards.holder(&name, SessionId(1)).is_none());
+    }
 }

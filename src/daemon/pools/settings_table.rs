@@ -296,4 +296,16 @@ mod tests {
         assert_eq!(["deploy", "rig"].map(|name| early.admission(&lock(name))), [Admission::Open, Admission::Checked]);
         assert_eq!(table(names, 200).admission(&lock("deploy.db")), Admission::Open);
     }
+
+    /// Waiters get new passes only for locks that count as reserved, and would otherwise wait on.
+    #[test]
+    fn a_pattern_reserves_a_lock_only_if_it_allows_somebody() {
+        let pause = |allow: &[&str]| json!({"by": "joe", "reason": "freeze", "since_unix_ms": 1, "allow": allow});
+        let names = json!([
+            {"name": "deploy.*", "pauses": [pause(&["ann"])]},
+            {"name": "backup.*", "pauses": [pause(&[])]},
+        ]);
+        let table = table(names, 50);
+        assert_eq!(["deploy.db", "backup.db"].map(|name| table.is_reserved(&lock(name))), [true, false]);
+    }
 }

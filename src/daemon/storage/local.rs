@@ -178,3 +178,27 @@ impl<'a> LocalExecutor<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::daemon::storage::ranges::FENCE;
+    use crate::daemon::storage::{LockDirectory, ofd_lock};
+    use distrilock_engine::{FileOp, Mode};
+    use distrilock_protocol::name::LockName;
+
+    /// A file goes from an exclusive holder to shared ones without being unlocked. Shared holders
+    /// at other daemons then have to be able to take fences.
+    #[test]
+    fn a_lock_that_becomes_shared_frees_the_byte_of_fences() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock_dir = LockDirectory::new(directory.path().into());
+        let name = LockName::parse(b"n").unwrap();
+        let (file, _) = lock_dir.perform(&name, FileOp::Try(Mode::Exclusive), None);
+        let other = std::fs::File::options().write(true).open(directory.path().join("n.lck")).unwrap();
+        assert!(!ofd_lock::set(&other, Some(Mode::Exclusive), FENCE).unwrap());
+
+        let (file, _) = lock_dir.perform(&name, FileOp::Try(Mode::Shared), file);
+        assert_eq!(file.as_ref().unwrap().locked, Some(Mode::Shared));
+        assert!(ofd_lock::set(&other, Some(Mode::Exclusive), FENCE).unwrap());
+    }
+}

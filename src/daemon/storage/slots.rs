@@ -251,8 +251,8 @@ fn mode_of(found: &flock) -> Mode {
 #[cfg(test)]
 mod tests {
     use super::{flock, slots_covered};
-    use crate::daemon::storage::ranges::SLOTS;
-    use crate::daemon::storage::{LockDirectory, OpenFile};
+    use crate::daemon::storage::ranges::{ALL, DELETION, SLOTS};
+    use crate::daemon::storage::{LockDirectory, OpenFile, ofd_lock};
     use distrilock_engine::{FileOp, Mode, Outcome};
     use distrilock_protocol::name::LockName;
 
@@ -299,5 +299,20 @@ mod tests {
         drop(b);
         let (_d, slots) = taken(take(10, 3));
         assert_eq!(slots, [3, 4, 5]);
+    }
+
+    /// A process that deletes a lock file has an exclusive lock on it too, but holds no name.
+    #[test]
+    fn a_deletion_is_no_use_of_the_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock_dir = LockDirectory::new(directory.path().into());
+        let name = LockName::parse(b"n").unwrap();
+        for (range, mode) in [(DELETION, None), (ALL, Some(Mode::Exclusive))] {
+            let file = std::fs::File::create(directory.path().join("n.lck")).unwrap();
+            assert!(ofd_lock::set(&file, Some(Mode::Exclusive), range).unwrap());
+            assert_eq!(lock_dir.mode_in_use(&name), mode);
+            // A child that another test has just forked would keep the lock of a closed file.
+            assert!(ofd_lock::set(&file, None, range).unwrap());
+        }
     }
 }

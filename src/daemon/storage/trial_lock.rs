@@ -70,3 +70,19 @@ pub(crate) fn open(path: &Path, mount: &Mount) -> io::Result<()> {
     safe_options(mount.open_flags()).write(true).open(path)?;
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The doctor learns why a file cannot be opened, and its test creates none.
+    #[test]
+    fn only_an_existing_file_is_opened() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("n.lck");
+        assert_eq!(open(&path, &Mount::Local).unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert!(!path.exists());
+        File::create(&path).unwrap();
+        open(&path, &Mount::Local).unwrap();
+    }
+}

@@ -290,4 +290,14 @@ mod tests {
         let lock_dir = LockDirectory::on(DaemonDir::new("/locks", &Mount::Local), Some(network));
         assert_eq!(retention_among(&lock_dir, STAMPS_MAX), None);
     }
+
+    /// A local directory keeps all records until it has many.
+    #[test]
+    fn the_rule_follows_the_number_of_records() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock_dir = LockDirectory::new(directory.path().into());
+        assert_eq!(retention_among(&lock_dir, STAMPS_MANY - 1), None);
+        assert_eq!(retention_among(&lock_dir, STAMPS_MANY), Some(Retention::Year));
+        assert_eq!(retention_among(&lock_dir, RECORDS_CROWDED_FROM), Some(Retention::Crowded));
+    }
 }

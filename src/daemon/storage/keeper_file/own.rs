@@ -367,4 +367,16 @@ mod tests {
         assert_eq!(record.settings, 7);
         assert!(clock::now() + record.delay() >= promised_until);
     }
+
+    /// A file that is created during a clean end would later be taken for that of a crash.
+    #[test]
+    fn a_removed_file_is_not_created_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock_dir = LockDirectory::new(directory.path().into());
+        let own = KeeperFile::new(&lock_dir, Millis::ZERO);
+        own.create(&lock_dir).unwrap();
+        own.remove();
+        own.create(&lock_dir).unwrap();
+        assert_eq!(lock_dir.dir.names(&[KEEPER_PREFIX]).unwrap().len(), 0);
+    }
 }

@@ -174,6 +174,8 @@ fn lock_calls(mount_point: &Path) -> io::Result<u64> {
 
 #[cfg(test)]
 mod tests {
+    use distrilock_testing::eventually;
+
     use super::super::restarts::tests::{counted, show};
     use super::*;
 
@@ -215,5 +217,18 @@ mod tests {
             mattered.push(restarts.unhandled().is_some());
             assert_eq!(mattered, [false, true, true, is_granted]);
         }
+    }
+
+    /// The server may grant delegations since its restart. Here the new check cannot create its
+    /// files, so the next restart has to count as a loss.
+    #[test]
+    fn a_harmless_restart_starts_a_check() {
+        let (mut restarts, stats) = counted(2, " EXCHANGE_ID: 1 1 0");
+        restarts.directory = "/dev/null".into();
+        let restarts = Arc::new(restarts);
+        show(&stats, " EXCHANGE_ID: 2 2 0");
+        recheck_after_restart(&restarts);
+        show(&stats, " EXCHANGE_ID: 3 3 0");
+        eventually("the next restart counts", || restarts.unhandled().is_some());
     }
 }

@@ -97,6 +97,22 @@ fn a_take_that_joins_keeps_the_rest() {
     assert!(matches!(run(op, true, Some(Mode::Slots(4)), &script), Outcome::Lost(_)));
 }
 
+/// Unlocking the whole file would free the slots of the sessions that still work with them.
+#[test]
+fn a_failed_take_that_joins_unlocks_only_the_turn() {
+    let op = FileOp::Take { of: 4, take: 2, joins: true, fence: false };
+    let fault = || Fault::system(Operation::Stat, "", 5);
+    let calls = [Call::LockTurn, Call::Check, Call::LockSlots(4, 2)];
+    for (index, failing) in calls.into_iter().enumerate() {
+        let mut script: Vec<_> = calls[..index].iter().map(|call| (*call, CallResult::Yes)).collect();
+        script.push((failing, CallResult::Failed(fault())));
+        if failing != Call::LockTurn {
+            script.push((Call::UnlockTurn, CallResult::Yes));
+        }
+        assert_eq!(run(op, true, Some(Mode::Slots(4)), &script), Outcome::Failed(fault()));
+    }
+}
+
 /// A try fails after it has opened the file, which may be new: the file stays open, without a lock,
 /// so that the engine deletes it later.
 #[test]

@@ -332,6 +332,16 @@ fn an_undo_finds_the_exact_stamp_of_a_stated_key() {
     assert_eq!(site.call(2, &every_day(), CHECK).exact_stamp_ms(&files, files.stamp_ms + 300), files.stamp_ms);
 }
 
+/// The stamp of the stated key would make the job look as if it had not run since.
+#[test]
+fn an_undo_keeps_the_stamp_of_a_run_after_a_stated_key() {
+    let site = Site::new();
+    site.run(1, &for_key("v1"), 0);
+    site.run(30, &every_day(), 0);
+    let files = site.files();
+    assert_eq!(site.call(60, &every_day(), CHECK).exact_stamp_ms(&files, files.stamp_ms), files.stamp_ms);
+}
+
 /// The directory's clock is set back to a date that has been served. The host's date is new.
 #[test]
 fn a_directory_whose_clock_is_behind_costs_no_date() {
