@@ -758,4 +758,18 @@ mod tests {
         let (writer, _) = tokio::join!(store.into_writer(), read);
         assert!(writer.is_ok());
     }
+
+    /// The descriptors count as complete only if the last message, and no other, is the end.
+    #[test]
+    fn only_an_end_completes_the_descriptors() {
+        for words in [&[BEGIN][..], &[END, MORE]] {
+            let store = store();
+            let memory = tempfile::tempfile().unwrap();
+            store.send(BEGIN, &[memory.as_fd()]).unwrap();
+            for word in words {
+                store.send(word, &[]).unwrap();
+            }
+            assert!(matches!(store.copy(), Err(StoreError::Cut)), "{words:?}");
+        }
+    }
 }

@@ -90,3 +90,19 @@ fn is_about_dates(error: &CertificateError) -> bool {
             | CertificateError::NotValidYetContext { .. }
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The table follows the clients that are connected, and not all that ever were.
+    #[test]
+    fn chains_of_clients_that_have_gone_are_dropped() {
+        let connected = Connected::default();
+        for number in 0..1000_u32 {
+            let certificate = number.to_be_bytes().to_vec().into();
+            connected.share(&Arc::new(ClientChain::new(&[certificate], 0)));
+        }
+        assert!(locked(&connected.0).len() < 100);
+    }
+}
