@@ -13,6 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
+use crate::programs::to_start;
 use crate::{REAL_TIME, STRETCH, TIMEOUT, default_for_children, eventually, stretch_time_limits};
 
 /// The binary that is tested.
@@ -60,7 +61,8 @@ impl Tree {
     /// A zombie no longer has an environment.
     fn carries(&self, pid: i32) -> bool {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        environment.split(|byte| *byte == 0).any(|variable| variable == format!("{MARK}={}", self.mark).as_bytes())
+        let marked = format!("{MARK}={}", self.mark);
+        environment.split(|byte| *byte == 0).any(|variable| variable == marked.as_bytes())
     }
 
     /// The process whose command line begins like this. (Later words of our own processes' command
@@ -121,7 +123,7 @@ impl Drop for Tree {
 
 /// The command with these arguments, for this server; `distrilock` alone if the server is empty.
 pub fn command(server: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new(DISTRILOCK);
+    let mut command = Command::new(to_start(DISTRILOCK));
     command.args(arguments).stdin(Stdio::null());
     for name in ["LOCK", "SLOT", "FENCE", "SESSION", "HELD", "GUARD", "FD", "OUTER", "JOB"] {
         command.env_remove(format!("DISTRILOCK_{name}"));

@@ -17,6 +17,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid};
 use tempfile::TempDir;
 
+use crate::programs::to_start;
 use crate::{REAL_TIME, STRETCH, TIMEOUT, copy_program, default_for_children, eventually, stretch_time_limits};
 
 /// The binary that is tested.
@@ -281,7 +282,7 @@ pub struct Daemon {
 impl Daemon {
     pub fn setup() -> Setup {
         Setup {
-            program: BINARY.into(),
+            program: to_start(BINARY),
             directory: None,
             listeners: None,
             flags: Vec::new(),

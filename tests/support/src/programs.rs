@@ -1,9 +1,22 @@
-//! Programs that a test puts into a directory, and runs. Another process writes them: a file that
-//! is open for writing cannot be run (ETXTBSY), and a child that another test forks at that moment
-//! would keep it open until its exec.
+//! The programs that a test runs. Another process writes those that it puts into a directory: a
+//! file that is open for writing cannot be run (ETXTBSY), and a child that another test forks at
+//! that moment would keep it open until its exec.
 
-use std::path::Path;
+use std::env;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+
+/// The variable with which `labs/run` names a directory with a faster build of the same programs.
+const FASTER: &str = "DISTRILOCK_FASTER_PROGRAMS";
+
+/// The file to start for a program that cargo has built for the tests.
+pub(crate) fn to_start(built: &str) -> PathBuf {
+    let built = Path::new(built);
+    match env::var_os(FASTER) {
+        Some(directory) => Path::new(&directory).join(built.file_name().expect("it is a file")),
+        None => built.to_owned(),
+    }
+}
 
 /// Copies a program, so that everybody can run it.
 #[track_caller]
