@@ -4,9 +4,10 @@ use std::collections::HashSet;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Child, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -26,8 +27,8 @@ const MACHINES_MAX: usize = 2;
 /// How often a machine is booted until its first process says something.
 const BOOTS_MAX: u32 = 3;
 
-/// A machine that stays silent for longer than this has not crashed while it booted.
-const BOOT_MAX: Duration = Duration::from_secs(300);
+/// A machine that stays silent for longer than this hangs. A boot takes well under a minute.
+const BOOT_MAX: Duration = Duration::from_secs(150);
 
 /// The machines; the slowest come first.
 const MACHINES: &[Machine] = &[
@@ -121,7 +122,6 @@ fn boot(machine: Machine, words: &[String], images: &[(Suite, PathBuf)], scratch
     let mut missing: HashSet<&str> = chosen(machine, words).iter().map(|scenario| scenario.name).collect();
     let (mut began, mut ended) = (false, false);
     for boot in 1.. {
-        let start = Instant::now();
         let mut child = qemu(image(suite), scratch, &settings, &console)
             .args(&cable)
             .args(["-chardev", "stdio,id=out,signal=off", "-serial", "chardev:out"])
@@ -129,14 +129,16 @@ fn boot(machine: Machine, words: &[String], images: &[(Suite, PathBuf)], scratch
             .spawn()
             .expect("setpriv(1) runs");
         let output = BufReader::new(child.stdout.take().expect("it is a pipe"));
-        for line in output.split(b'\n').map_while(Result::ok) {
+        let mut lines = output.split(b'\n').map_while(Result::ok);
+        let first = end_if_silent(&child, || lines.next());
+        for line in first.into_iter().chain(lines) {
             let line = String::from_utf8_lossy(&line).into_owned();
             began = true;
             ended |= line.starts_with("LAB-END");
             show(machine, line.trim_end(), &mut missing, tally);
         }
         let _ = child.wait();
-        if began || boot == BOOTS_MAX || start.elapsed() > BOOT_MAX {
+        if began || boot == BOOTS_MAX {
             break;
         }
         // While a new kernel boots, it changes its own code, over which the emulated processors
@@ -145,8 +147,7 @@ fn boot(machine: Machine, words: &[String], images: &[(Suite, PathBuf)], scratch
         show_console(machine, &console);
     }
     if let Some(mut server) = other {
-        // timeout(1) passes it on to qemu.
-        let _ = signal::kill(Pid::from_raw(server.id().try_into().expect("process ids are small")), Signal::SIGTERM);
+        switch_off(&server);
         let _ = server.wait();
     }
     if !ended || !missing.is_empty() {
@@ -154,6 +155,26 @@ fn boot(machine: Machine, words: &[String], images: &[(Suite, PathBuf)], scratch
         report::show_failure(format!("{machine} FAILED   the machine ended before {missing:?}"));
         show_console(machine, &console);
     }
+}
+
+/// Reads a machine's first line, and switches the machine off if that takes too long.
+fn end_if_silent<T>(machine: &Child, read: impl FnOnce() -> T) -> T {
+    let (reading, ended) = mpsc::channel::<()>();
+    thread::scope(|scope| {
+        scope.spawn(move || {
+            if ended.recv_timeout(BOOT_MAX) == Err(RecvTimeoutError::Timeout) {
+                switch_off(machine);
+            }
+        });
+        let line = read();
+        drop(reading);
+        line
+    })
+}
+
+fn switch_off(machine: &Child) {
+    // timeout(1) passes it on to qemu.
+    let _ = signal::kill(Pid::from_raw(machine.id().try_into().expect("process ids are small")), Signal::SIGTERM);
 }
 
 fn show_console(machine: Machine, console: &Path) {
