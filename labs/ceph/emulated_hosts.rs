@@ -4,7 +4,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::thread;
 
 use crate::cluster::{Cluster, READ};
@@ -70,18 +70,18 @@ pub(crate) fn boot(tree: &Path, way: &str, image: &Path, scratch: &Path, words: 
     });
     let grants = std::env::var(GRANTS).unwrap_or_default();
     let settings = format!("lab.way={way} lab.grants={grants} lab.words={}", words.join(","));
-    let status = emulated::qemu(image, scratch, &settings, &scratch.join("console"))
-        .args(["-netdev", "tap,id=n,ifname=tap0,script=no,downscript=no"])
+    let console = scratch.join("console");
+    let mut qemu = emulated::qemu(image, scratch, &settings, &console);
+    qemu.args(["-netdev", "tap,id=n,ifname=tap0,script=no,downscript=no"])
         .args(["-device", "virtio-net-pci,netdev=n,romfile="])
-        .args(["-chardev", "stdio,id=out,signal=off", "-serial", "chardev:out"])
-        .stdin(Stdio::null())
-        .status();
-    status.is_ok_and(|status| status.success())
+        .args(["-chardev", "stdio,id=out,signal=off", "-serial", "chardev:out"]);
+    emulated::switch_on(&mut qemu, &console).wait().is_ok_and(|status| status.success())
 }
 
 /// Inside the machine: connects it, and says how its hosts mount the file system, how many grants
 /// they fight for, and the words.
 pub(crate) fn inside() -> (Way, Option<u64>, Vec<String>) {
+    emulated::announce_boot();
     sh(&format!(
         "echo options nfsv4 directory_delegations=N > /etc/modprobe.d/nfs-directories.conf
          for module in virtio_net veth sch_netem ceph nfsv4; do modprobe $module; done

@@ -1,12 +1,26 @@
-//! Emulated machines: their images, a disk with the programs under test, and what qemu is told.
+//! Emulated machines: their images, a disk with the programs under test, and how qemu boots them.
 
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{self, Signal};
+use nix::unistd::Pid;
 
 /// After this time a machine is switched off, whatever it does.
 const MACHINE_SECONDS_MAX: u32 = 3600;
+
+/// How often a machine is booted before a lab gives up.
+const BOOTS_MAX: u32 = 3;
+
+/// A machine that has not booted after this time hangs. A boot takes well under a minute.
+const BOOT_MAX: Duration = Duration::from_secs(150);
+
+/// What a machine writes to its console before it runs any check.
+const BOOTED: &str = "the lab's program has started";
 
 const MEMORY_MIB: u32 = 768;
 
@@ -104,6 +118,73 @@ pub(crate) fn qemu(image: &Path, scratch: &Path, settings: &str, console: &Path)
         .args(["-device", "virtio-rng-pci", "-serial", &format!("file:{}", console.display())])
         .stdin(Stdio::null());
     command
+}
+
+/// Starts a command of [`qemu`], and waits until the machine calls [`announce_boot`]. While a
+/// kernel boots, it changes its own code, over which the emulated processors now and then crash or
+/// hang. Such a machine is booted again. If the last boot fails too, the child has already ended.
+pub(crate) fn switch_on(qemu: &mut Command, console: &Path) -> Child {
+    let mut boots = 0;
+    loop {
+        boots += 1;
+        fs::write(console, "").expect("the folder is ours");
+        let mut machine = qemu.spawn().expect("setpriv(1) runs");
+        if await_boot(&mut machine, console) {
+            return machine;
+        }
+        switch_off(&mut machine);
+        if boots == BOOTS_MAX {
+            return machine;
+        }
+        println!("a kernel has not booted, so its machine starts once more");
+        for line in last_lines(console) {
+            println!("console  {line}");
+        }
+    }
+}
+
+fn await_boot(machine: &mut Child, console: &Path) -> bool {
+    let start = Instant::now();
+    loop {
+        let is_on = is_on(machine);
+        if read(console).contains(BOOTED) {
+            return true;
+        }
+        if !is_on || start.elapsed() > BOOT_MAX {
+            return false;
+        }
+        thread::sleep(Duration::from_millis(200));
+    }
+}
+
+/// Inside a machine: tells the host that the boot has succeeded.
+pub(crate) fn announce_boot() {
+    fs::write("/dev/ttyS0", format!("{BOOTED}\n")).expect("the machine has a console");
+}
+
+/// Ends a machine, and waits for its process.
+pub(crate) fn switch_off(machine: &mut Child) {
+    if is_on(machine) {
+        // timeout(1) passes it on to qemu.
+        let process = Pid::from_raw(machine.id().try_into().expect("process ids are small"));
+        let _ = signal::kill(process, Signal::SIGTERM);
+        let _ = machine.wait();
+    }
+}
+
+fn is_on(machine: &mut Child) -> bool {
+    machine.try_wait().expect("it is our child").is_none()
+}
+
+/// The end of a machine's console.
+pub(crate) fn last_lines(console: &Path) -> Vec<String> {
+    let text = read(console);
+    let older = text.lines().count().saturating_sub(40);
+    text.lines().skip(older).map(str::to_owned).collect()
+}
+
+fn read(console: &Path) -> String {
+    String::from_utf8_lossy(&fs::read(console).unwrap_or_default()).into_owned()
 }
 
 /// One end of a network cable between two machines.

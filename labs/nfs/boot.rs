@@ -1,21 +1,17 @@
 //! The host's side: boots one machine for each kernel and version of NFS, and shows the results.
 
 use std::collections::HashSet;
-use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use nix::sys::signal::{self, Signal};
-use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use crate::emulated::{connected, images, payload, qemu};
+use crate::emulated::{connected, images, last_lines, payload, qemu, switch_off, switch_on};
 use crate::machine::{Machine, SUITES, Suite, Version, on};
 use crate::report::{self, Read};
 use crate::scenarios::{MATRIX, chosen};
@@ -23,12 +19,6 @@ use crate::{campaign, three_hosts};
 
 /// Machines at the same time; each mostly waits for leases to expire.
 const MACHINES_MAX: usize = 2;
-
-/// How often a machine is booted until its first process says something.
-const BOOTS_MAX: u32 = 3;
-
-/// A machine that stays silent for longer than this hangs. A boot takes well under a minute.
-const BOOT_MAX: Duration = Duration::from_secs(150);
 
 /// The machines; the slowest come first.
 const MACHINES: &[Machine] = &[
@@ -115,73 +105,32 @@ fn boot(machine: Machine, words: &[String], images: &[(Suite, PathBuf)], scratch
         let console = scratch.join(format!("server-{name}"));
         let mut command = qemu(image(server), scratch, &format!("{settings} lab.part=server"), &console);
         command.args(connected(&one, &two, 1)).args(["-serial", "null", "-action", "reboot=reset"]);
-        other = Some(command.stdout(Stdio::null()).spawn().expect("setpriv(1) runs"));
+        other = Some(switch_on(command.stdout(Stdio::null()), &console));
         cable = connected(&two, &one, 2);
     }
     let console = scratch.join(format!("console-{name}"));
     let mut missing: HashSet<&str> = chosen(machine, words).iter().map(|scenario| scenario.name).collect();
-    let (mut began, mut ended) = (false, false);
-    for boot in 1.. {
-        let mut child = qemu(image(suite), scratch, &settings, &console)
-            .args(&cable)
-            .args(["-chardev", "stdio,id=out,signal=off", "-serial", "chardev:out"])
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("setpriv(1) runs");
-        let output = BufReader::new(child.stdout.take().expect("it is a pipe"));
-        let mut lines = output.split(b'\n').map_while(Result::ok);
-        let first = end_if_silent(&child, || lines.next());
-        for line in first.into_iter().chain(lines) {
-            let line = String::from_utf8_lossy(&line).into_owned();
-            began = true;
-            ended |= line.starts_with("LAB-END");
-            show(machine, line.trim_end(), &mut missing, tally);
-        }
-        let _ = child.wait();
-        if began || boot == BOOTS_MAX {
-            break;
-        }
-        // While a new kernel boots, it changes its own code, over which the emulated processors
-        // stumble now and then.
-        println!("{machine} says     the kernel does not boot; once more");
-        show_console(machine, &console);
+    let mut command = qemu(image(suite), scratch, &settings, &console);
+    command.args(&cable).args(["-chardev", "stdio,id=out,signal=off", "-serial", "chardev:out"]);
+    let mut child = switch_on(command.stdout(Stdio::piped()), &console);
+    let output = BufReader::new(child.stdout.take().expect("it is a pipe"));
+    let mut ended = false;
+    for line in output.split(b'\n').map_while(Result::ok) {
+        let line = String::from_utf8_lossy(&line).into_owned();
+        ended |= line.starts_with("LAB-END");
+        show(machine, line.trim_end(), &mut missing, tally);
     }
+    let _ = child.wait();
     if let Some(mut server) = other {
-        switch_off(&server);
-        let _ = server.wait();
+        switch_off(&mut server);
     }
     if !ended || !missing.is_empty() {
         tally.lock().expect("no machine panics").failed += 1;
         report::show_failure(format!("{machine} FAILED   the machine ended before {missing:?}"));
-        show_console(machine, &console);
+        for line in last_lines(&console) {
+            println!("{machine} console  {line}");
+        }
     }
-}
-
-/// Reads a machine's first line, and switches the machine off if that takes too long.
-fn end_if_silent<T>(machine: &Child, read: impl FnOnce() -> T) -> T {
-    let (reading, ended) = mpsc::channel::<()>();
-    thread::scope(|scope| {
-        scope.spawn(move || {
-            if ended.recv_timeout(BOOT_MAX) == Err(RecvTimeoutError::Timeout) {
-                switch_off(machine);
-            }
-        });
-        let line = read();
-        drop(reading);
-        line
-    })
-}
-
-fn switch_off(machine: &Child) {
-    // timeout(1) passes it on to qemu.
-    let _ = signal::kill(Pid::from_raw(machine.id().try_into().expect("process ids are small")), Signal::SIGTERM);
-}
-
-fn show_console(machine: Machine, console: &Path) {
-    let text = fs::read(console).unwrap_or_default();
-    let text = String::from_utf8_lossy(&text);
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(40)..].iter().for_each(|line| println!("{machine} console  {line}"));
 }
 
 /// Shows a line and counts it.

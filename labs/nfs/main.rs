@@ -72,8 +72,7 @@ fn main() -> ExitCode {
 
 /// Inside the machine: the kernel's command line says which machine it is, and has the words.
 fn guest() -> bool {
-    // The host ends a machine that stays silent, and a scenario can take minutes to say something.
-    println!("the machine has booted");
+    emulated::announce_boot();
     let line = std::fs::read_to_string("/proc/cmdline").expect("proc is mounted");
     let setting = |name: &str| {
         let mut values = line.split_whitespace().filter_map(|word| word.strip_prefix("lab.")?.strip_prefix(name));
