@@ -1,7 +1,7 @@
 //! Brings a situation about with real daemons and processes, and checks what a run does in it.
 
 use anyhow::{Context, Result, ensure};
-use distrilock_testing::{DISTRILOCK, V1};
+use distrilock_testing::{DISTRILOCK, V1, to_start};
 use serde_json::{Value, json};
 
 use super::model::{Outcome, Situation};
@@ -125,7 +125,9 @@ impl<'a> Stage<'a> {
     }
 
     fn check_nested(&self, outer: &Run, inner: &Run, expected: Outcome) -> Result<()> {
-        let mut words = self.words(outer, self.servers[1], &[&STAYING[..], &[DISTRILOCK]].concat());
+        let program = to_start(DISTRILOCK);
+        let program = program.to_str().expect("paths are text");
+        let mut words = self.words(outer, self.servers[1], &[&STAYING[..], &[program]].concat());
         words.extend(self.words(inner, self.servers[0], &BRIEF));
         let mut process = Process::start(&words)?.holding().context("the outer run")?;
         let mut waiter = V1::connect(self.servers[2]);

@@ -47,7 +47,7 @@ pub use machine::{lacks_namespace, lacks_program, not_run};
 pub use manager::Manager;
 pub use peer_socket::listen_as_peer;
 pub use process::Process;
-pub use programs::{copy_program, write_program};
+pub use programs::{copy_program, to_start, write_program};
 pub use proxy::Proxy;
 pub use script::{Peer, Script, Scripted, play, scripted};
 pub use selection::{Kind, Selection};

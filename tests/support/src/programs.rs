@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The variable with which `labs/run` names a directory with a faster build of the same programs.
+/// It is not `DISTRILOCK_PROGRAMS`, which in the lab of mutations names the unchanged programs.
 const FASTER: &str = "DISTRILOCK_FASTER_PROGRAMS";
 
 /// The file to start for a program that cargo has built for the tests.
-pub(crate) fn to_start(built: &str) -> PathBuf {
+pub fn to_start(built: &str) -> PathBuf {
     let built = Path::new(built);
     match env::var_os(FASTER) {
         Some(directory) => Path::new(&directory).join(built.file_name().expect("it is a file")),
