@@ -2,19 +2,20 @@
 //! command carry a mark in their environment, wherever they have gone.
 
 use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use crate::programs::to_start;
-use crate::{REAL_TIME, STRETCH, TIMEOUT, default_for_children, eventually, stretch_time_limits};
+use crate::{REAL_TIME, STRETCH, TIMEOUT, default_for_children, eventually, pause_in_wait_since, stretch_time_limits};
 
 /// The binary that is tested.
 pub const DISTRILOCK: &str = concat!(env!("PROGRAMS"), "/distrilock");
@@ -60,9 +61,19 @@ impl Tree {
 
     /// A zombie no longer has an environment.
     fn carries(&self, pid: i32) -> bool {
-        let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        let marked = format!("{MARK}={}", self.mark);
-        environment.split(|byte| *byte == 0).any(|variable| variable == marked.as_bytes())
+        let Ok(file) = File::open(format!("/proc/{pid}/environ")) else { return false };
+        let marked = format!("{MARK}={}\0", self.mark);
+        // Each command of each test looks at all processes. `read_until` is fast even in an
+        // unoptimized build, where a loop over the bytes is not.
+        let mut environment = BufReader::new(file);
+        let mut variable = Vec::new();
+        while environment.read_until(0, &mut variable).is_ok_and(|length| length > 0) {
+            if variable == marked.as_bytes() {
+                return true;
+            }
+            variable.clear();
+        }
+        false
     }
 
     /// The process whose command line begins like this. (Later words of our own processes' command
@@ -238,13 +249,13 @@ impl Running {
     /// Waits for the end. The rest of the process tree can be examined afterwards.
     #[track_caller]
     pub fn end(&mut self) -> Ended {
-        let deadline = Instant::now() + TIMEOUT;
+        let start = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().expect("it is our child") {
                 return Ended { status, out: self.out(), err: self.err() };
             }
-            assert!(Instant::now() < deadline, "it does not end: {:?}\n{}", self.tree.processes(), self.err());
-            thread::sleep(Duration::from_millis(2));
+            assert!(start.elapsed() < TIMEOUT, "it does not end: {:?}\n{}", self.tree.processes(), self.err());
+            pause_in_wait_since(start);
         }
     }
 }
