@@ -8,14 +8,14 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use crate::programs::to_start;
-use crate::{REAL_TIME, STRETCH, TIMEOUT, default_for_children, eventually, pause_in_wait_since, stretch_time_limits};
+use crate::{REAL_TIME, STRETCH, TIMEOUT, default_for_children, eventually, stretch_time_limits};
 
 /// The binary that is tested.
 pub const DISTRILOCK: &str = concat!(env!("PROGRAMS"), "/distrilock");
@@ -249,13 +249,13 @@ impl Running {
     /// Waits for the end. The rest of the process tree can be examined afterwards.
     #[track_caller]
     pub fn end(&mut self) -> Ended {
-        let start = Instant::now();
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().expect("it is our child") {
                 return Ended { status, out: self.out(), err: self.err() };
             }
-            assert!(start.elapsed() < TIMEOUT, "it does not end: {:?}\n{}", self.tree.processes(), self.err());
-            pause_in_wait_since(start);
+            assert!(Instant::now() < deadline, "it does not end: {:?}\n{}", self.tree.processes(), self.err());
+            thread::sleep(Duration::from_millis(2));
         }
     }
 }

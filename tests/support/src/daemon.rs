@@ -18,10 +18,7 @@ use nix::unistd::{Pid, Uid};
 use tempfile::TempDir;
 
 use crate::programs::to_start;
-use crate::{
-    REAL_TIME, STRETCH, TIMEOUT, copy_program, default_for_children, eventually, pause_in_wait_since,
-    stretch_time_limits,
-};
+use crate::{REAL_TIME, STRETCH, TIMEOUT, copy_program, default_for_children, eventually, stretch_time_limits};
 
 /// The binary that is tested.
 pub const BINARY: &str = concat!(env!("PROGRAMS"), "/distrilockd");
@@ -159,13 +156,13 @@ impl Setup {
     #[track_caller]
     pub fn start(self) -> Daemon {
         let mut daemon = self.spawn();
-        let start = Instant::now();
+        let deadline = Instant::now() + TIMEOUT;
         while !daemon.notices().iter().any(|notice| notice == "READY=1") {
             if let Some(status) = daemon.child.try_wait().expect("the daemon is our child") {
                 panic!("the daemon ended ({status}) before it was ready\n{}", daemon.said());
             }
-            assert!(start.elapsed() < TIMEOUT, "no READY=1\n{}", daemon.said());
-            pause_in_wait_since(start);
+            assert!(Instant::now() < deadline, "no READY=1\n{}", daemon.said());
+            thread::sleep(Duration::from_millis(1));
         }
         let expected = daemon.listeners;
         eventually("the daemon prints each address", || daemon.stdout.all().len() >= expected);
@@ -381,13 +378,13 @@ impl Daemon {
     /// Waits for the end of the process.
     #[track_caller]
     pub fn wait(&mut self) -> ExitStatus {
-        let start = Instant::now();
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().expect("the daemon is our child") {
                 return status;
             }
-            assert!(start.elapsed() < TIMEOUT, "the daemon does not end\n{}", self.said());
-            pause_in_wait_since(start);
+            assert!(Instant::now() < deadline, "the daemon does not end\n{}", self.said());
+            thread::sleep(Duration::from_millis(1));
         }
     }
 

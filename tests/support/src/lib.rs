@@ -92,12 +92,6 @@ pub fn comes_true(mut condition: impl FnMut() -> bool) -> bool {
     true
 }
 
-/// Sleeps between two looks at a process. The pause grows with the wait, since on a busy machine a
-/// look in each millisecond takes much of the time that the process needs.
-fn pause_in_wait_since(start: Instant) {
-    thread::sleep((start.elapsed() / 8).clamp(Duration::from_millis(2), Duration::from_millis(25)));
-}
-
 /// Lets this process, and the programs that it starts from then on, open as many descriptors as the
 /// hard limit allows, and returns that. The other tests of the process keep the higher limit, so a
 /// test that needs a low one sets it in its daemon: `Setup::script("ulimit -n 64")`.
