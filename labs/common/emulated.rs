@@ -136,7 +136,7 @@ pub(crate) fn switch_on(qemu: &mut Command, console: &Path) -> Child {
         if boots == BOOTS_MAX {
             return machine;
         }
-        println!("a kernel has not booted, so its machine starts once more");
+        println!("the kernel behind {} has not booted, so its machine starts once more", console.display());
         for line in last_lines(console) {
             println!("console  {line}");
         }
