@@ -8,7 +8,7 @@ use distrilock_testing::{Daemon, Manager, V1, command, ended, eventually};
 use serde_json::{Value, json};
 
 /// A session that takes what `acquire` says and encloses others, and its key.
-fn outer(address: &str, mut acquire: Value) -> (V1, Value) {
+pub(crate) fn outer(address: &str, mut acquire: Value) -> (V1, Value) {
     let mut session = V1::connect(address);
     let key = session.request(json!({"op": "job", "encloses": "all"}))["key"].clone();
     acquire["op"] = json!("acquire");
@@ -16,14 +16,14 @@ fn outer(address: &str, mut acquire: Value) -> (V1, Value) {
     (session, key)
 }
 
-fn inner(address: &str, keys: &[&Value]) -> V1 {
+pub(crate) fn inner(address: &str, keys: &[&Value]) -> V1 {
     let mut session = V1::connect(address);
     assert_eq!(session.request(json!({"op": "job", "within": keys}))["ok"], true);
     session
 }
 
 /// Asks without a limit, and does not wait for anything.
-fn ask(mut session: V1, mut acquire: Value) -> V1 {
+pub(crate) fn ask(mut session: V1, mut acquire: Value) -> V1 {
     (acquire["op"], acquire["wait_ms"]) = (json!("acquire"), Value::Null);
     session.send(&acquire);
     session
@@ -31,7 +31,7 @@ fn ask(mut session: V1, mut acquire: Value) -> V1 {
 
 /// The message of the refusal that comes next, which is about the session's job.
 #[track_caller]
-fn deadlock(session: &mut V1) -> String {
+pub(crate) fn deadlock(session: &mut V1) -> String {
     let reply = session.receive();
     assert_eq!((&reply["error"], &reply["job"]), (&json!("deadlock"), &json!(true)), "{reply}");
     let message = reply["message"].as_str().expect("a refusal has a message");
@@ -46,7 +46,7 @@ fn two_daemons() -> (Daemon, Daemon) {
 }
 
 /// Anyone may lock, without a priority. The token `secret` is an identity of its own.
-fn without_priorities() -> (Daemon, tempfile::TempDir) {
+pub(crate) fn without_priorities() -> (Daemon, tempfile::TempDir) {
     let folder = tempfile::tempdir().expect("there is room");
     let rules = folder.path().join("access.toml");
     let text = "[tokens]\nci = [\"sha256:2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b\"]\n\
@@ -331,7 +331,7 @@ fn wrong_keys_do_not_end_the_session() {
 }
 
 /// Two daemons, and these pools with the members `a`, `b` and `c`.
-fn with_pools(names: &[&str]) -> [Daemon; 2] {
+pub(crate) fn with_pools(names: &[&str]) -> [Daemon; 2] {
     let setup =
         || Daemon::setup().flag("--access", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/configure.toml"));
     let one = setup().start();

@@ -17,6 +17,7 @@ mod history;
 mod history_of_pools;
 mod host_patterns;
 mod http;
+mod inner_readers;
 mod jobs;
 mod journal;
 mod kernels;

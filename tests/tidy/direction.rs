@@ -194,7 +194,8 @@ const FORBIDDEN: [(&str, &[&str], &str); 16] = [
 
 /// What `monitors` and the features may submit: each makes the engine try a lock sooner or later,
 /// move a request up in its queue or refuse it.
-pub(crate) const ADVISORY_INPUTS: [&str; 6] = ["ExpectHint", "Hint", "HintAll", "Promote", "RemoteWaiter", "Withdraw"];
+pub(crate) const ADVISORY_INPUTS: [&str; 7] =
+    ["Advance", "ExpectHint", "Hint", "HintAll", "Promote", "RemoteWaiter", "Withdraw"];
 
 /// Words of the modules that carry out the engine's file operations, and so can grant a lock twice.
 const GRANT_WORDS: [&str; 4] = ["OpenFile", "FileOp", "Input::Done", "LockInput::Done"];

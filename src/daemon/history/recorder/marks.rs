@@ -7,7 +7,7 @@
 //! - [`Marks::replaced`] notes that a newer request has replaced this one. The wait then ends as
 //!   "replaced", and is recorded even if it was short.
 //! - [`Marks::inherits`] notes that this request has taken the place in the queue of one that it
-//!   replaced. The wait is then shortened.
+//!   replaced, or has passed to end a deadlock. The wait is then shortened.
 //!
 //! For example, A asks at 10:00. B replaces A at 10:05, and is granted the lock at 10:07. To give B
 //! the place of A, the engine dates B's request back to 10:00, so it reports a wait of 7 minutes.
@@ -89,9 +89,14 @@ impl Marks {
     }
 
     pub(crate) fn inherits(&self, name: &LockName, session: SessionId) {
+        self.inherits_after(name, session, now_ms());
+    }
+
+    /// The same, for a request that has been waiting since `arrived_ms`.
+    pub(crate) fn inherits_after(&self, name: &LockName, session: SessionId, arrived_ms: u64) {
         self.set(name, session, |mark| {
             // If the request inherits more than once, the first time is its arrival.
-            mark.arrived_ms = mark.arrived_ms.or(Some(now_ms()));
+            mark.arrived_ms = mark.arrived_ms.or(Some(arrived_ms));
             // The new time would make the flags of a stale mark count again.
             mark.is_replaced = false;
             mark.has_failed = false;

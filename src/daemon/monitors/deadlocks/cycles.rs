@@ -23,10 +23,15 @@ pub(super) fn nesting(enclosed: &Enclosed, counts: impl Fn(&Enclosing) -> bool) 
     nesting
 }
 
+/// A *stranger* is a session that claims to be within one of another identity.
+pub(super) fn is_stranger(enclosed: &Enclosed, session: SessionId) -> bool {
+    enclosed.get(&session).is_some_and(|around| around.iter().any(|outer| !outer.is_same_identity))
+}
+
 /// Finds the deadlocks, each with the request to refuse. Sessions in `moving` are not stuck.
 ///
-/// A *stranger* is a session that claims to be within one of another identity. If a cycle rests on
-/// such a claim, only a stranger is refused, so that a false claim harms nobody else.
+/// If a cycle rests on the claim of a [stranger](is_stranger), only a stranger is refused, so that
+/// a false claim harms nobody else.
 pub(super) fn victims(
     mut queues: Vec<Queue>,
     pools: &Pools,
@@ -36,18 +41,17 @@ pub(super) fn victims(
     // First search without the claims of strangers. Only if that finds nothing, search with them.
     let trusted = nesting(enclosed, |outer| outer.is_same_identity);
     let found = deadlocks(&queues, pools, &trusted, moving, DEADLOCKS_PER_SWEEP_MAX);
-    let is_stranger = |session| enclosed.get(&session).is_some_and(|all| all.iter().any(|it| !it.is_same_identity));
-    if !found.is_empty() || !enclosed.keys().copied().any(is_stranger) {
+    if !found.is_empty() || !enclosed.keys().any(|session| is_stranger(enclosed, *session)) {
         return found;
     }
     // The search picks the youngest request of a cycle, so strangers are made the youngest.
     for waiter in queues.iter_mut().flat_map(|queue| &mut queue.waiters) {
-        if is_stranger(waiter.session) {
+        if is_stranger(enclosed, waiter.session) {
             waiter.since = Moment::NEVER;
         }
     }
     let mut found = deadlocks(&queues, pools, &nesting(enclosed, |_| true), moving, DEADLOCKS_PER_SWEEP_MAX);
-    found.retain(|deadlock| is_stranger(deadlock.victim.session));
+    found.retain(|deadlock| is_stranger(enclosed, deadlock.victim.session));
     found
 }
 

@@ -17,6 +17,7 @@
 
 mod cycles;
 mod graph;
+mod readers;
 mod suspicions;
 mod ties;
 
@@ -44,6 +45,7 @@ use distrilock_engine::deadlock::{Deadlock, Queue, changed, only, stuck};
 use distrilock_engine::pool::Pools;
 use distrilock_engine::{Asked, Input, Mode, SessionId, Withdrawal};
 use distrilock_protocol::name::LockName;
+use readers::{InnerReaders, Move};
 use suspicions::{Evidence, Remedy, Suspicions};
 
 /// How long the detector sleeps after a search.
@@ -186,7 +188,8 @@ impl Deadlocks {
     }
 
     /// Searches once for deadlocks among the sessions of this daemon, and refuses a request of
-    /// each. If there may be more, it asks for another search.
+    /// each, unless one of the [`InnerReaders`] can end it. If there may be more, it asks for
+    /// another search.
     fn break_local_cycles(&self) {
         let mut before = self.locks.shards.queues(|_| {});
         let enclosed = self.enclosed(&before);
@@ -207,12 +210,19 @@ impl Deadlocks {
         // These sessions have done something between the two readings, so they are not stuck.
         let moving = changed(&before, &after);
 
-        let Victims { found, may_hide_others } = choose_victims(before, &pools, &enclosed, &moving, &limited);
-        let may_be_more = !moving.is_empty() || found.len() == DEADLOCKS_PER_SWEEP_MAX || may_hide_others;
+        let readers = InnerReaders::new(&before, &enclosed);
+        let Victims { found, may_hide_others } = choose_victims(&before, &pools, &enclosed, &moving, &limited);
+        let mut may_be_more = !moving.is_empty() || found.len() == DEADLOCKS_PER_SWEEP_MAX || may_hide_others;
 
         let label_of =
             |session: SessionId| session_label(self.locks.mailboxes.description(session).name(), &session.to_string());
         for Deadlock { victim, cycle, .. } in found {
+            if let Some(reader) = readers.move_that_ends(&cycle) {
+                self.move_up(reader);
+                // The search has assumed that the victim goes on, and it may be in another cycle.
+                may_be_more = true;
+                continue;
+            }
             let why = describe(&cycle, &self.access, &self.identity(victim.session), label_of);
             self.withdraw(victim, why);
         }
@@ -295,6 +305,11 @@ impl Deadlocks {
         self.locks.mailboxes.description(session).identity.as_deref().cloned().unwrap_or_default()
     }
 
+    fn move_up(&self, Move { asked, from, to }: Move) {
+        self.locks.telemetry.history.marks.inherits_after(&asked.name, asked.session, from.0);
+        self.locks.submit(&asked.name.clone(), Input::Advance { asked, since: to }, Source::Daemon);
+    }
+
     fn withdraw(&self, asked: Asked, why: Withdrawal) {
         if !self.ended.load(Ordering::SeqCst) {
             self.locks.submit(&asked.name.clone(), Input::Withdraw { asked, why }, Source::Daemon);
@@ -317,7 +332,7 @@ struct Victims {
 ///
 /// docs/reference/protocol.md promises both, under "Cycles".
 fn choose_victims(
-    queues: Vec<Queue>,
+    queues: &[Queue],
     pools: &Pools,
     enclosed: &Enclosed,
     moving: &BTreeSet<SessionId>,
@@ -326,10 +341,10 @@ fn choose_victims(
     let mut found = Vec::new();
     // Plain cycles first. Without time limits, the search below finds them as well.
     if !limited.is_empty() {
-        found = victims(queues.clone(), pools, &Enclosed::new(), moving);
+        found = victims(queues.to_vec(), pools, &Enclosed::new(), moving);
     }
     if found.is_empty() {
-        found = victims(queues, pools, enclosed, &(moving | limited));
+        found = victims(queues.to_vec(), pools, enclosed, &(moving | limited));
     }
     // Like this function, `victims` skips its second search if its first finds anything. That
     // second one is for sessions that claim to be within one of another identity.

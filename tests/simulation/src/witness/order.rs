@@ -3,7 +3,7 @@
 
 use kernel::thread::{MS, SECOND, now_us};
 
-use super::{Record, waits};
+use super::{Record, cycles, waits};
 use crate::cluster::{self, REPLY_US_MAX};
 use crate::members::MEMBERS;
 use crate::plan::plan;
@@ -106,8 +106,15 @@ impl Record {
                 continue;
             }
             count(if self.excludes(other) { "checks of the order" } else { "checks of the order within a pool" });
-            assert!(other.may_be_ahead_of(self, all), "order: {other} overtook {self}");
+            let may_go_first = other.may_be_ahead_of(self, all) || other.may_have_ended_a_cycle(all);
+            assert!(may_go_first, "order: {other} overtook {self}");
         }
+    }
+
+    /// A reader within a job passes a writer if its wait is part of a cycle.
+    fn may_have_ended_a_cycle(&self, all: &[Self]) -> bool {
+        count("readers that have passed a writer");
+        self.part.mode == Mode::Shared && self.outer.is_some() && cycles::may_be_on_cycle(self, all)
     }
 
     /// Whether the job around it is at another daemon, or had ended when this request was granted.
