@@ -129,6 +129,16 @@ test("under node-cron, a leader waits for its lock, and again after a kick", asy
   await queued(a, "scheduler", 1);
 });
 
+test("under node-cron, a leader ends when the signal of its options aborts", async (t) => {
+  const { server } = await daemon(t);
+  const stop = 'const stop = new AbortController(); process.on("SIGTERM", () => stop.abort());';
+  write("stopped.mjs", stop + leader.replace('lead("scheduler", ', 'lead("scheduler", { signal: stop.signal }, '));
+  const program = node(t, server, ["stopped.mjs"], cwd);
+  assert.equal(await program.line(), "polling");
+  program.child.kill("SIGTERM");
+  assert.notEqual(await program.status, null);
+});
+
 test("the manual's fixture starts a daemon", async (t) => {
   write("fixture.test.mjs", fixture);
   const env = { PATH: `${PROGRAMS}:${process.env.PATH}`, XDG_CONFIG_HOME: cwd };
