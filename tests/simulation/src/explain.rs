@@ -84,7 +84,9 @@ pub(crate) fn check_nothing_is_left() {
             moves::await_settled();
         }
         let mut client = Client::connect("auditor", Node::any());
-        let wait_us = witness::delays_end_us().saturating_sub(now_us()) + 10 * SECOND;
+        // This daemon may be one that has seen another lose its lease.
+        let delays_end_us = witness::delays_end_us().max(witness::lease_delays_end_us());
+        let wait_us = delays_end_us.saturating_sub(now_us()) + 10 * SECOND;
         let request = Request::of(Part { mode: Mode::Exclusive, ..Part::plain(name) }, wait_us / MS);
         let reply = client.call(request.to_json()).unwrap_or_default();
         assert!(reply["ok"] == true, "liveness: nobody has {name}, but {} got {reply}", client.name);
