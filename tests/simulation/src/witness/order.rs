@@ -173,8 +173,11 @@ impl Record {
         };
         // Its daemon begins to wait when both have come, and nobody is ahead of the hung one.
         let may_be_awaited = |third: &Self| {
-            let earlier = third.others(all).filter(|it| it.asked_us < third.asked_us + third.swap_us_max(it));
-            let left_us = earlier.map(|it| it.answered_us).filter(|at_us| *at_us < other.taken_after_us()).max();
+            let may_be_ahead = |it: &&Self| {
+                it.asked_us < third.asked_us + third.swap_us_max(it) || it.request.priority > third.request.priority
+            };
+            let ahead = third.others(all).filter(may_be_ahead);
+            let left_us = ahead.map(|it| it.answered_us).filter(|at_us| *at_us < other.taken_after_us()).max();
             let since_us = self.asked_us.max(third.asked_us).max(left_us.unwrap_or(0));
             (third.asked_us..since_us + waits::passed_over_us_max()).contains(&other.taken_after_us())
         };
