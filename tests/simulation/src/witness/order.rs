@@ -106,15 +106,27 @@ impl Record {
                 continue;
             }
             count(if self.excludes(other) { "checks of the order" } else { "checks of the order within a pool" });
-            let may_go_first = other.may_be_ahead_of(self, all) || other.may_have_ended_a_cycle(all);
+            let may_go_first = other.may_be_ahead_of(self, all) || other.may_have_ended_a_cycle(self, all);
             assert!(may_go_first, "order: {other} overtook {self}");
         }
     }
 
-    /// A reader within a job passes a writer if its wait is part of a cycle.
-    fn may_have_ended_a_cycle(&self, all: &[Self]) -> bool {
+    /// Whether it is an inner reader that may have taken the place before a writer, and so before
+    /// this waiter (docs/reference/scripts.md, "A run in a run").
+    fn may_have_ended_a_cycle(&self, waiter: &Self, all: &[Self]) -> bool {
         count("readers that have passed a writer");
-        self.part.mode == Mode::Shared && self.outer.is_some() && cycles::may_be_on_cycle(self, all)
+        let is_outer_here = all.iter().any(|it| self.outer.as_ref() == Some(&it.job) && it.node == self.node);
+        let may_be_passed = |writer: &Self| {
+            writer.node == self.node
+                && writer.part.mode != Mode::Shared
+                && writer.request.priority <= self.request.priority
+                && writer.may_be_there_since(self.asked_us)
+                && (writer.id == waiter.id || writer.may_be_ahead_of(waiter, all))
+        };
+        self.part.mode == Mode::Shared
+            && is_outer_here
+            && self.others(all).any(may_be_passed)
+            && cycles::may_be_on_cycle(self, all)
     }
 
     /// Whether the job around it is at another daemon, or had ended when this request was granted.
