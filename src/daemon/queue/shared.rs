@@ -118,7 +118,9 @@ impl Queue {
             state.ask(now_ms);
             self.due.notify_one();
             let left = Duration::from_millis(state.reading_awaited_until_ms(now_ms).saturating_sub(now_ms));
-            drop(self.read.wait_timeout_while(state, left, |state| state.read_ms == read_ms));
+            // A round that opens the file first forgets the last reading, which sets `read_ms`
+            // back. Its own reading is still to come.
+            drop(self.read.wait_timeout_while(state, left, |state| state.read_ms <= read_ms));
         }
     }
 
@@ -183,5 +185,40 @@ impl Queue {
             tracing::trace!("names that other daemons wait for: {awaited}.");
         }
         learned
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use distrilock_engine::Ranks;
+
+    use super::*;
+
+    /// The file has failed, or has been replaced, and the round that a grant asks for opens it.
+    #[test]
+    fn a_grant_waits_for_the_reading_of_a_file_that_is_opened_again() {
+        let queue = Queue::default();
+        let name = LockName::parse(b"db").unwrap();
+        queue.state().read_ms = 1;
+        // The round is never late, however busy the machine is.
+        queue.state().begin_round(now_ms() + 60_000);
+
+        std::thread::scope(|scope| {
+            let grant = scope.spawn(|| {
+                queue.await_reading();
+                queue.has_remote_waiter(&name)
+            });
+            queue.begin_round(Instant::now());
+            let nothing = queue.state().nothing_read(0);
+            queue.learn(nothing);
+            // This only gives a grant that does not wait the time to go on.
+            std::thread::sleep(Duration::from_millis(100));
+
+            let remote_waiters = BTreeMap::from([(key_of(&name), Some(Ranks { first: 5, unshared: Some(5) }))]);
+            queue.learn(Reading { remote_waiters, begun_ms: now_ms(), next_ms: now_ms(), own_page: None });
+            assert!(grant.join().unwrap());
+        });
     }
 }
