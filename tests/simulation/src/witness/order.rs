@@ -188,9 +188,16 @@ impl Record {
             let may_be_ahead = |it: &&Self| {
                 it.asked_us < third.asked_us + third.swap_us_max(it) || it.request.priority > third.request.priority
             };
-            let ahead = third.others(all).filter(may_be_ahead);
-            let left_us = ahead.map(|it| it.answered_us).filter(|at_us| *at_us < other.taken_after_us()).max();
-            let since_us = self.asked_us.max(third.asked_us).max(left_us.unwrap_or(0));
+            let mut ahead: Vec<&Self> = third.others(all).filter(may_be_ahead).collect();
+            ahead.sort_by_key(|it| it.asked_us);
+            let mut since_us = self.asked_us.max(third.asked_us);
+            for it in ahead {
+                // One that comes after the hung daemon was passed over does not renew the wait.
+                let has_come_in_time = it.asked_us < since_us + waits::passed_over_us_max();
+                if has_come_in_time && it.answered_us < other.taken_after_us() {
+                    since_us = since_us.max(it.answered_us);
+                }
+            }
             (third.asked_us..since_us + waits::passed_over_us_max()).contains(&other.taken_after_us())
         };
         other.node != self.node && self.others(all).any(|third| is_ahead_and_hangs(third) && may_be_awaited(third))
