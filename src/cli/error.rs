@@ -381,7 +381,9 @@ fn acquire_remedy(error: &AcquireError, cause: Option<RefusalCause>) -> Cow<'sta
         // The advice below would mislead for a pool.
         AcquireError::Mismatch { .. } if cause == Some(RefusalCause::Pool) => "",
         AcquireError::Mismatch { .. } => "; use the same number of slots as the others",
-        AcquireError::Deadlock { .. } => "; take all names with one distrilock run, or always in the same order",
+        AcquireError::Deadlock { .. } => {
+            "; in each of these jobs, take all names with one distrilock run, or in the same order"
+        }
         AcquireError::Limit { .. } => "; chapter 7 of docs/reference/protocol.md lists the daemon's limits",
         AcquireError::BadRequest { .. } => "; is the daemon older than this command?",
         AcquireError::Storage { .. } => "; see the daemon's log",

@@ -303,7 +303,9 @@ def current() -> Held:
     try:
         return _current.get()
     except LookupError:
-        raise LookupError("current() was called outside of locked(), once() and lead()") from None
+        raise LookupError(
+            "current() was called outside of locked(), once() and lead(); under distrilock.aio, use aio.current()"
+        ) from None
 
 
 @contextmanager

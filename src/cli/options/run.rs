@@ -315,6 +315,8 @@ impl RunOptions {
     fn option_in_place_of_command(&self, late: String, words: &[OsString]) -> UsageError {
         if has_dashes_before(words) {
             UsageError::OptionAsCommand(late)
+        } else if is_valid_before_name(&late) {
+            UsageError::JoinedValue(late)
         } else {
             UsageError::UnknownOption { names: self.acquire.names.typed(), similar: similar_option(&late), late }
         }
@@ -340,6 +342,12 @@ fn similar_option(unknown: &str) -> Option<String> {
     }
     let options = near_miss::similar_options(&RunOptions::augment_args(Command::new("run")), unknown, OPTION_SYNONYMS);
     if options.is_empty() { None } else { Some(options.join(" or ")) }
+}
+
+/// After the name, clap does not split a short option from its value, as in `-w2`.
+fn is_valid_before_name(word: &str) -> bool {
+    let parser = RunOptions::augment_args(Command::new("run"));
+    word != "-" && parser.try_get_matches_from(["run", word, "NAME", "CMD"]).is_ok()
 }
 
 /// Whether the command line has a `--` before these last words of it. clap does not say that.

@@ -81,6 +81,8 @@ pub(crate) enum UsageError {
         word = .0.escape_debug()
     )]
     OptionAsCommand(String),
+    #[error("after the name, {} needs a space between the option and its value", .0.escape_debug())]
+    JoinedValue(String),
     #[error(
         "--only-on has {pattern}, but the name of this host, {host}, has no domain, so it may be that host or another one; \
          write {host} into the list, or the whole name into /etc/hosts"

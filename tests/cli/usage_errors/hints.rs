@@ -57,6 +57,7 @@ fn refusals_name_the_real_mistake() {
     check([
         refused("run backup --wiat 5 ./job", "you may mean --wait").never("must come before"),
         refused("run backup -- -n ./job", "options must come before --"),
+        refused("run backup -w2 ./job", "needs a space between the option and its value"),
         refused("run -u backup", "distrilock who backup").never("-- -u"),
         refused("lock db cache", "with commas"),
         refused("run --lease tape,disk backup ./job", "repeat --lease").never("name:"),
