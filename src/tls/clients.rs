@@ -20,7 +20,7 @@ use rustls::{
 
 use super::error::TlsError;
 use super::file::contents;
-use super::name::{is_self_issued, public_key_of};
+use super::name::{AUTHORITY_PREFIX, is_self_issued, public_key_of};
 use super::paths::{ClientAuthorities, TlsPaths};
 use super::pem::{is_of_authority, unsupported_key};
 use super::revocation::{CrlInfo, authority_of, has_signature_of, has_version_1, revoked_by, serial_of};
@@ -39,13 +39,17 @@ pub(crate) enum Occasion {
     Reminder,
 }
 
-/// An authority of clients, for finding out whether it has lost its revocation list.
+/// An authority of clients, for finding out whether it has lost revocations.
 #[derive(Clone, Debug)]
 pub(crate) struct AuthorityInUse {
     pub(crate) name: String,
     pub(crate) public_key: Vec<u8>,
     /// Whether one of the lists was signed with this key.
     pub(crate) has_list: bool,
+    /// The serial numbers that have to stay on its lists. `distrilock cert` never removes an entry.
+    /// Other authorities may remove that of an expired certificate (RFC 5280, section 3.3), so this
+    /// is empty for them.
+    pub(crate) revoked_for_good: Vec<Vec<u8>>,
 }
 
 impl AuthorityInUse {
@@ -55,11 +59,20 @@ impl AuthorityInUse {
         provider: &CryptoProvider,
     ) -> Option<Self> {
         let (subject, name) = authority_of(certificate)?;
-        let has_list = lists.iter().any(|list| {
-            CrlInfo::parse(list).is_some_and(|info| info.issuer == subject)
-                && has_signature_of(list, certificate, provider)
-        });
-        Some(Self { name, public_key: public_key_of(certificate)?.to_vec(), has_list })
+        let mut has_list = false;
+        let mut revoked_for_good = Vec::new();
+        for list in lists {
+            let has_its_name = CrlInfo::parse(list).is_some_and(|info| info.issuer == subject);
+            if !has_its_name || !has_signature_of(list, certificate, provider) {
+                continue;
+            }
+            has_list = true;
+            if name.starts_with(AUTHORITY_PREFIX) {
+                let entries = revoked_by(certificate, list).unwrap_or_default();
+                revoked_for_good.extend(entries.into_iter().map(|(serial, _since)| serial));
+            }
+        }
+        Some(Self { name, public_key: public_key_of(certificate)?.to_vec(), has_list, revoked_for_good })
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) use error::TlsError;
 use expiry::directory_of_authority;
 pub(crate) use expiry::{Expiry, RenewalNotice, Role, is_announced, is_forgotten};
 use name::names_as_issuer;
-pub(crate) use name::{hosts_of, key_identifier_of, name_of, public_key_of, subject_of};
+pub(crate) use name::{AUTHORITY_PREFIX, hosts_of, key_identifier_of, name_of, public_key_of, subject_of};
 pub(crate) use own::OwnCertificate;
 use own::{certificates, validity_of};
 use paths::ClientAuthorities;

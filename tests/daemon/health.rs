@@ -297,6 +297,50 @@ fn a_lost_revocation_list_is_shown() {
     second.becomes_healthy();
 }
 
+/// The list of a backup lacks later revocations, and so does one that a revocation has begun anew.
+/// The problem lasts, even over a restart, until each of those clients is revoked again.
+#[test]
+fn a_revocation_list_that_has_lost_entries_is_shown() {
+    let folder = TempDir::new().expect("a directory");
+    let locks = TempDir::new().expect("a directory");
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let cert = |arguments: &[&str]| assert_eq!(ended(command("", &[&["cert"], arguments].concat())).code(), 0);
+    let start = || {
+        let setup = Daemon::setup().directory(locks.path()).tls("127.0.0.1:0").flag("--tls-client-ca", &path("ca.pem"));
+        Watched::start(setup.flag("--tls-cert", &path("cert.pem")).flag("--tls-key", &path("key.pem")))
+    };
+    let lacks = |watched: &Watched, count: usize| {
+        let text = format!("had revoked {count} more");
+        eventually(&text, || watched.problem("revocations_lost").is_some_and(|it| it.to_string().contains(&text)));
+    };
+    cert(&["ca", &path("")]);
+    cert(&["host", &path(""), "localhost"]);
+    for host in ["host2", "host3", "host4"] {
+        cert(&["client", &path(""), host]);
+    }
+    cert(&["retire", &path(""), "host2"]);
+    fs::copy(path("crl.pem"), path("backup")).expect("it is ours");
+    cert(&["retire", &path(""), "host3"]);
+    let first = start();
+    assert_eq!(first.problem("revocations_lost"), None);
+
+    fs::rename(path("backup"), path("crl.pem")).expect("it is ours");
+    first.daemon.signal(Signal::SIGHUP);
+    lacks(&first, 1);
+    drop(first);
+
+    fs::remove_file(path("crl.pem")).expect("it is ours");
+    cert(&["retire", &path(""), "host4"]);
+    let second = start();
+    lacks(&second, 2);
+    cert(&["retire", &path(""), "host2"]);
+    second.daemon.signal(Signal::SIGHUP);
+    lacks(&second, 1);
+    cert(&["retire", &path(""), "host3"]);
+    second.daemon.signal(Signal::SIGHUP);
+    second.becomes_healthy();
+}
+
 /// One daemon starts with an expired certificate, and one cannot serve systemd's socket for TLS.
 #[test]
 fn unusable_certificates_are_shown() {

@@ -173,7 +173,7 @@ impl Tls {
         Some(chain)
     }
 
-    /// Which authorities have had a revocation list, and have none now.
+    /// Which authorities have lost their revocation list, or entries of it.
     pub(crate) fn lost_lists(&self) -> Option<String> {
         locked(&self.lost_lists).clone()
     }
@@ -185,7 +185,7 @@ impl Tls {
         if lost != before
             && let Some(lost) = lost
         {
-            tracing::error!("a revocation list is gone, so revoked clients are admitted: {lost}");
+            tracing::error!("a revocation list is gone or incomplete, so revoked clients are admitted: {lost}");
         }
         list_notes::write(dir, &authorities)
     }

@@ -98,7 +98,7 @@ problems! {
         "the TLS files could not be reloaded, so new certificates and revocations are not in force"
         "correct them, then reload the daemon (systemctl reload distrilock, or SIGHUP)",
     RevocationsLost "revocations_lost" Degraded
-        "a revocation list is gone, so revoked clients are admitted"
+        "a revocation list is gone or incomplete, so revoked clients are admitted"
         "restore crl.pem, or revoke those clients again, and reload the daemon (systemctl reload distrilock, or SIGHUP)",
     TlsOff "tls_off" Degraded
         "the sockets for TLS are not served"

@@ -32,7 +32,7 @@
 //! - [`SEQUENCES`]`/NAME.seq`: the highest sequence number with which a name was granted, and
 //!   [`ARRIVALS`]: when the last granted requests that replace others came (`sequence`).
 //! - [`CERTIFICATES`]: the certificate with which each client last connected (`tls`).
-//! - [`LIST_NOTE_PREFIX`]`KEY`: an authority has had a revocation list (`list_notes`).
+//! - [`LIST_NOTE_PREFIX`]`KEY`: what an authority has revoked (`list_notes`).
 //! - `SUBDIRECTORY`[`TALLY_SUFFIX`]: how many files one of those directories has, if many
 //!   (`tally`).
 //! - [`CLOCK_PREFIX`]`UUID`: exists for a moment, to read the file server's clock
