@@ -4,7 +4,7 @@ use distrilock_testing::queue::{enqueue, granted};
 use distrilock_testing::{Daemon, V1, eventually, unix_ms};
 use serde_json::{Value, json};
 
-use crate::jobs::{ask, deadlock, gathering, inner, outer, with_pools, without_priorities};
+use crate::jobs::{ask, deadlock, inner, outer, with_pools, without_priorities};
 
 /// A report reads `data`, for which a writer waits, and a build holds `cache`. Returns the outer
 /// session and the key of the report and of the build, and the writer.
@@ -40,73 +40,29 @@ fn an_inner_reader_goes_first_if_that_ends_a_cycle() {
     }
 }
 
-/// Makes a request that waits for at most an hour, as that of a scheduled job does.
-fn limited(mut session: V1, lock: &str, mode: &str) -> V1 {
-    session.send(&json!({"op": "acquire", "lock": lock, "mode": mode, "wait_ms": 3_600_000}));
-    session.ping();
-    session
-}
-
-/// The writers are a scheduled job on two hosts, which would otherwise miss its run.
+/// The reader passes only the writer that is stuck. It still waits for a pause, and for an earlier
+/// writer that will give up.
 #[test]
-fn an_inner_reader_passes_writers_that_could_only_give_up() {
-    let daemon = Daemon::start();
-    let address = daemon.tcp();
-    let (report, report_key) = outer(&address, json!({"lock": "data", "mode": "shared"}));
-    let (build, build_key) = outer(&address, json!({"lock": "cache"}));
-    let mut first = limited(V1::connect(&address), "data", "exclusive");
-    let _second = limited(V1::connect(&address), "data", "exclusive");
-    let mut reader = enqueue(inner(&address, &[&build_key]), "data", json!({"mode": "shared"}));
-    let mut of_report = ask(inner(&address, &[&report_key]), json!({"lock": "cache"}));
-    granted(&mut reader);
-    drop((reader, build));
-    granted(&mut of_report);
-    drop((of_report, report));
-    granted(&mut first);
-}
-
-/// One of the inner runs has a limit. Once it has given up, the writer can have its turn.
-#[test]
-fn an_inner_reader_passes_no_writer_that_can_still_get_its_turn() {
-    for is_reader_limited in [false, true] {
-        let daemon = Daemon::start();
-        let address = daemon.tcp();
-        let ([(report, report_key), (_build, build_key)], mut writer) = report_build_and_writer(&address);
-        let mut reader = inner(&address, &[&build_key]);
-        let mut of_report = inner(&address, &[&report_key]);
-        if is_reader_limited {
-            reader = limited(reader, "data", "shared");
-            of_report = enqueue(of_report, "cache", json!({}));
-        } else {
-            reader = enqueue(reader, "data", json!({"mode": "shared"}));
-            of_report = limited(of_report, "cache", "exclusive");
-        }
-        // Once another cycle is refused, the detector has seen this one. It acts on a cycle with a
-        // limit only in a search without a refusal, so a second refusal has to follow.
-        for [first, second] in [["disk", "tape"], ["drum", "reel"]] {
-            let (_third, third_key) = outer(&address, json!({"lock": second}));
-            let _both = gathering(&daemon, first, second);
-            deadlock(&mut ask(inner(&address, &[&third_key]), json!({"lock": first})));
-        }
-        reader.ping();
-        drop((of_report, report));
-        granted(&mut writer);
-    }
-}
-
-/// The reader passes the writer that is stuck, but still waits for a pause.
-#[test]
-fn an_inner_reader_passes_no_pause() {
+fn an_inner_reader_passes_no_more_than_it_must() {
     let [daemon, _] = with_pools(&["rigs"]);
     let address = daemon.tcp();
-    let ([(_report, report_key), (_build, build_key)], _writer) = report_build_and_writer(&address);
+    let (_report, report_key) = outer(&address, json!({"lock": "data", "mode": "shared"}));
+    let (_build, build_key) = outer(&address, json!({"lock": "cache"}));
+    let mut limited = V1::connect(&address);
+    limited.send(&json!({"op": "acquire", "lock": "data", "wait_ms": 3_600_000}));
+    limited.ping();
+    let mut looking = V1::connect(&address);
+    let mut waiters = || looking.request(json!({"op": "list"}))["locks"][1]["waiters"].clone();
+    eventually("there is room for a place after it", || waiters()[0]["since_ms"].as_u64() > Some(2));
+    let _writer = enqueue(V1::connect(&address), "data", json!({}));
     let mut reader = enqueue(inner(&address, &[&build_key]), "data", json!({"mode": "shared"}));
+    let mut of_report = enqueue(inner(&address, &[&report_key]), "cache", json!({}));
+    eventually("the reader is second", || waiters()[1]["mode"] == "shared");
+
     let mut admin = V1::connect(&address);
     admin.configure(&json!([{"do": "pause", "name": "data", "reason": "freeze"}]));
-    let mut of_report = enqueue(inner(&address, &[&report_key]), "cache", json!({}));
-    eventually("the reader is first", || {
-        admin.request(json!({"op": "list"}))["locks"][1]["waiters"][0]["mode"] == "shared"
-    });
+    drop(limited);
+    eventually("the reader is first", || waiters()[0]["mode"] == "shared");
     reader.ping();
     of_report.ping();
     admin.configure(&json!([{"do": "resume", "name": "data"}]));

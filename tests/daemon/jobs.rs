@@ -192,7 +192,7 @@ fn siblings_take_turns() {
 
 /// A request that has gathered one lock and waits for the other. Its session sorts first if two
 /// requests are equally young.
-pub(crate) fn gathering(daemon: &Daemon, gathered: &str, awaited: &str) -> V1 {
+fn gathering(daemon: &Daemon, gathered: &str, awaited: &str) -> V1 {
     let session = ask(V1::connect(&daemon.tcp()), json!({"locks": [gathered, awaited]}));
     let mut looking = V1::connect(&daemon.tcp());
     eventually("it waits", || looking.request(json!({"op": "peek", "lock": awaited}))["waiters"] == 1);

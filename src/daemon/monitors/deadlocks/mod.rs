@@ -214,20 +214,10 @@ impl Deadlocks {
         let Victims { found, may_hide_others } = choose_victims(&before, &pools, &enclosed, &moving, &limited);
         let mut may_be_more = !moving.is_empty() || found.len() == DEADLOCKS_PER_SWEEP_MAX || may_hide_others;
 
-        // A cycle with a limited wait is not refused, but a reader may be able to end it.
-        if found.is_empty() && !limited.is_empty() && !enclosed.is_empty() {
-            for Deadlock { cycle, .. } in victims(before.clone(), &pools, &enclosed, &moving) {
-                if let Some(reader) = readers.move_that_ends(&cycle, &limited) {
-                    self.move_up(reader);
-                    may_be_more = true;
-                }
-            }
-        }
-
         let label_of =
             |session: SessionId| session_label(self.locks.mailboxes.description(session).name(), &session.to_string());
         for Deadlock { victim, cycle, .. } in found {
-            if let Some(reader) = readers.move_that_ends(&cycle, &BTreeSet::new()) {
+            if let Some(reader) = readers.move_that_ends(&cycle) {
                 self.move_up(reader);
                 // The search has assumed that the victim goes on, and it may be in another cycle.
                 may_be_more = true;
@@ -337,7 +327,7 @@ struct Victims {
 /// with a time limit. Whether such a limit counts depends on the cycle:
 ///
 /// - A cycle of plain holds and waits is broken in spite of time limits.
-/// - A cycle through an enclosing session is not refused if a time limit will end it, since a
+/// - A cycle through an enclosing session is left alone if a time limit will end it, since a
 ///   refusal would cost a job its run.
 ///
 /// docs/reference/protocol.md promises both, under "Cycles".

@@ -5,11 +5,8 @@
 //! end the cycle, but it would cost a job its run: a command cannot release the locks of the run
 //! around it and try again. So a reader within a job gets the place just before that writer
 //! instead. It passes no earlier waiter, no higher priority and no pause.
-//!
-//! It also passes a writer whose wait has a time limit, such as a scheduled job, which could only
-//! give up. But if another wait of the cycle has a limit, the writer may get its turn after that.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::cycles::{Enclosed, is_stranger};
 use distrilock_engine::deadlock::{Edge, Queue, Waiting};
@@ -42,9 +39,8 @@ impl<'a> InnerReaders<'a> {
         Self { waiters, enclosed }
     }
 
-    /// Returns a move that ends this cycle, if there is one. The sessions in `limited` wait with a
-    /// time limit.
-    pub(super) fn move_that_ends(&self, cycle: &[Edge], limited: &BTreeSet<SessionId>) -> Option<Move> {
+    /// Returns a move that ends this cycle, if there is one.
+    pub(super) fn move_that_ends(&self, cycle: &[Edge]) -> Option<Move> {
         // Otherwise a leaked key would be enough to make up a cycle, and to pass a writer.
         if cycle.iter().any(|edge| is_stranger(self.enclosed, edge.waits)) {
             return None;
@@ -53,12 +49,7 @@ impl<'a> InnerReaders<'a> {
             // A session that is waited for because of its own locks can release them and try
             // again. It is refused, as docs/reference/protocol.md promises.
             let is_reached_through_job = before.inner == Some(edge.waits);
-            let is_ahead_of_reader = |other: &Edge| other.name == edge.name && other.waits != edge.waits;
-            let ends_otherwise = cycle.iter().any(|it| limited.contains(&it.waits) && !is_ahead_of_reader(it));
-            if is_reached_through_job
-                && !ends_otherwise
-                && let Some(found) = self.move_past_blocker(edge)
-            {
+            if is_reached_through_job && let Some(found) = self.move_past_blocker(edge) {
                 return Some(found);
             }
         }
