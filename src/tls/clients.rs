@@ -20,7 +20,7 @@ use rustls::{
 
 use super::error::TlsError;
 use super::file::contents;
-use super::name::{AUTHORITY_PREFIX, is_self_issued, public_key_of};
+use super::name::{is_self_issued, public_key_of};
 use super::paths::{ClientAuthorities, TlsPaths};
 use super::pem::{is_of_authority, unsupported_key};
 use super::revocation::{CrlInfo, authority_of, has_signature_of, has_version_1, revoked_by, serial_of};
@@ -46,10 +46,11 @@ pub(crate) struct AuthorityInUse {
     pub(crate) public_key: Vec<u8>,
     /// Whether one of the lists was signed with this key.
     pub(crate) has_list: bool,
-    /// The serial numbers that have to stay on its lists. `distrilock cert` never removes an entry.
-    /// Other authorities may remove that of an expired certificate (RFC 5280, section 3.3), so this
-    /// is empty for them.
-    pub(crate) revoked_for_good: Vec<Vec<u8>>,
+    /// The serial numbers on these lists.
+    pub(crate) revoked: Vec<Vec<u8>>,
+    /// Whether `distrilock cert` has made one of them. It never removes an entry. Other tools may
+    /// remove that of an expired certificate (RFC 5280, section 3.3).
+    pub(crate) keeps_its_entries: bool,
 }
 
 impl AuthorityInUse {
@@ -59,20 +60,19 @@ impl AuthorityInUse {
         provider: &CryptoProvider,
     ) -> Option<Self> {
         let (subject, name) = authority_of(certificate)?;
-        let mut has_list = false;
-        let mut revoked_for_good = Vec::new();
+        let public_key = public_key_of(certificate)?.to_vec();
+        let mut authority = Self { name, public_key, has_list: false, revoked: Vec::new(), keeps_its_entries: false };
         for list in lists {
-            let has_its_name = CrlInfo::parse(list).is_some_and(|info| info.issuer == subject);
-            if !has_its_name || !has_signature_of(list, certificate, provider) {
+            let Some(info) = CrlInfo::parse(list) else { continue };
+            if info.issuer != subject || !has_signature_of(list, certificate, provider) {
                 continue;
             }
-            has_list = true;
-            if name.starts_with(AUTHORITY_PREFIX) {
-                let entries = revoked_by(certificate, list).unwrap_or_default();
-                revoked_for_good.extend(entries.into_iter().map(|(serial, _since)| serial));
-            }
+            authority.has_list = true;
+            authority.keeps_its_entries |= info.is_made_by_cert_command();
+            let entries = revoked_by(certificate, list).unwrap_or_default();
+            authority.revoked.extend(entries.into_iter().map(|(serial, _since)| serial));
         }
-        Some(Self { name, public_key: public_key_of(certificate)?.to_vec(), has_list, revoked_for_good })
+        Some(authority)
     }
 }
 

@@ -37,14 +37,14 @@ pub(crate) use error::TlsError;
 use expiry::directory_of_authority;
 pub(crate) use expiry::{Expiry, RenewalNotice, Role, is_announced, is_forgotten};
 use name::names_as_issuer;
-pub(crate) use name::{AUTHORITY_PREFIX, hosts_of, key_identifier_of, name_of, public_key_of, subject_of};
+pub(crate) use name::{hosts_of, key_identifier_of, name_of, public_key_of, subject_of};
 pub(crate) use own::OwnCertificate;
 use own::{certificates, validity_of};
 use paths::ClientAuthorities;
 pub(crate) use paths::{DEFAULT_FOLDER, TlsPaths};
 pub(crate) use port_config::PortConfig;
 pub(crate) use provider::provider;
-pub(crate) use revocation::{has_signature_of, number_of, revoked_by, serial_of};
+pub(crate) use revocation::{OWN_LIST_LIFETIME, has_signature_of, number_of, revoked_by, serial_of};
 
 /// Everything that was read from the files. A reload replaces it as a whole.
 #[derive(Clone, Debug)]

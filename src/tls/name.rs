@@ -11,9 +11,6 @@ use rustls::pki_types::CertificateDer;
 use super::certificate::signed_part;
 use super::pem::{Element, OBJECT_IDENTIFIER, OCTET_STRING, SEQUENCE, VERSION};
 
-/// How the name of an authority begins that `distrilock cert` has made.
-pub(crate) const AUTHORITY_PREFIX: &str = "distrilock authority ";
-
 /// The longest name that counts: as long as a DNS name can be.
 const NAME_BYTES_MAX: usize = 255;
 

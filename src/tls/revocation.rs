@@ -17,6 +17,10 @@ const INTEGER: u8 = 0x02;
 const LIST_EXTENSIONS: u8 = 0xa0;
 const LIST_NUMBER: &[u8] = &[0x55, 0x1d, 0x14];
 
+/// The time from `thisUpdate` to `nextUpdate` in each list that `distrilock cert` makes, in any
+/// release. Daemons know those lists by it, so it must not change.
+pub(crate) const OWN_LIST_LIFETIME: Duration = Duration::from_hours(3652 * 24);
+
 /// What a revocation list says about itself (RFC 5280, section 5.1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CrlInfo {
@@ -39,6 +43,10 @@ impl CrlInfo {
         let made = time_in(fields.next()?)?;
         let ends = fields.next().and_then(time_in);
         Some(Self { issuer: issuer.whole.to_vec(), name: shown(issuer), made, ends })
+    }
+
+    pub(super) fn is_made_by_cert_command(&self) -> bool {
+        self.ends.is_some_and(|ends| ends.unix_duration() == self.made.unix_duration() + OWN_LIST_LIFETIME)
     }
 }
 

@@ -27,7 +27,7 @@ const KEY_BYTES: usize = 8;
 /// This is room for the entries of the longest `crl.pem` that a daemon reads.
 const FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Writes a note for each authority that has a list, and adds the list's entries to it.
+/// Writes a note for each authority that has a list, and adds the entries that have to stay on it.
 pub(super) fn write(dir: &DaemonDir, authorities: &[AuthorityInUse]) -> io::Result<()> {
     for authority in authorities.iter().filter(|authority| authority.has_list) {
         let opened = dir.open_or_create(&name_of_note(authority))?;
@@ -36,6 +36,9 @@ pub(super) fn write(dir: &DaemonDir, authorities: &[AuthorityInUse]) -> io::Resu
             opened.file.set_mode(mode);
             opened.file.sync_all()?;
             dir.sync_names(None)?;
+        }
+        if !authority.keeps_its_entries {
+            continue;
         }
         let noted = serials_in(&opened.file)?;
         let all = &noted | &serials_of(authority);
@@ -73,7 +76,7 @@ fn serials_in(note: &SharedFile) -> io::Result<BTreeSet<String>> {
 }
 
 fn serials_of(authority: &AuthorityInUse) -> BTreeSet<String> {
-    authority.revoked_for_good.iter().map(|serial| HEXUPPER.encode(serial)).collect()
+    authority.revoked.iter().map(|serial| HEXUPPER.encode(serial)).collect()
 }
 
 fn name_of_note(authority: &AuthorityInUse) -> String {

@@ -13,6 +13,7 @@ use rcgen::{
 use tempfile::TempDir;
 
 use super::*;
+use crate::daemon::storage::LockDirectory;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -225,4 +226,20 @@ fn the_list_of_a_namesake_hides_no_loss() {
     let tls = site.start();
     let have_lists = Vec::from_iter(locked(&tls.loaded).clients.in_use.iter().map(|authority| authority.has_list));
     assert_eq!(have_lists, [true, false]);
+}
+
+/// As it does once a certificate has expired.
+#[test]
+fn another_tool_may_remove_entries() {
+    let site = Site::new();
+    let lock_dir = LockDirectory::new(site.directory.path().into());
+    let dir = &lock_dir.dir;
+    dir.create().unwrap();
+    site.revoke(1);
+    let tls = site.start();
+    tls.sync_list_notes(dir).unwrap();
+    site.revoke(2);
+    tls.reload().unwrap();
+    tls.sync_list_notes(dir).unwrap();
+    assert_eq!(tls.lost_lists(), None);
 }

@@ -27,12 +27,12 @@ use super::files::{Readers, read, typed, update_public, write, write_public};
 use super::public_key::PublicKey;
 use crate::base::host::host_name;
 use crate::cli::text::output::{escaped, message};
-use crate::tls::{self, AUTHORITY_PREFIX, Validity, pem};
+use crate::tls::{self, Validity, pem};
 use distrilock_client::shell;
 
-pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_secs(24 * 3600);
 
-pub(super) const AUTHORITY_DAYS: u32 = 3652;
+const AUTHORITY_DAYS: u32 = 3652;
 
 /// For how many days from now the certificates that it signs are valid. 825 days is the most that
 /// Apple's systems accept of a server. They allow one hour more, which `BACKDATED_BY` uses up
@@ -41,6 +41,8 @@ const SIGNED_DAYS: u32 = 825;
 
 /// Clocks of hosts differ: certificates are valid from this long ago.
 const BACKDATED_BY: Duration = Duration::from_secs(3600);
+
+const AUTHORITY_PREFIX: &str = "distrilock authority ";
 
 /// The longest common name (RFC 5280, appendix A.1, `ub-common-name`).
 const COMMON_NAME_CHARS_MAX: usize = 64;

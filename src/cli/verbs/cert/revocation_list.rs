@@ -12,7 +12,7 @@ use der::{Encode, Tag};
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SigningKey};
 
 use super::authorities::{Authorities, List};
-use super::certificates::{AUTHORITY_DAYS, Authority, DAY};
+use super::certificates::Authority;
 use super::error::CertError;
 use crate::tls;
 use crate::tls::pem::Elements;
@@ -56,7 +56,7 @@ pub(super) fn lists_with(
     let key_identifier = tls::key_identifier_of(&ours.certificate);
     let params = CertificateRevocationListParams {
         this_update: now.into(),
-        next_update: (now + AUTHORITY_DAYS * DAY).into(),
+        next_update: (now + tls::OWN_LIST_LIFETIME).into(),
         // Each list of an authority has a higher number than the last (RFC 5280, section 5.2.3).
         crl_number: plus_one(&last_number).into(),
         issuing_distribution_point: None,
