@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use crate::descriptor::Fd;
 use crate::file::{self, OpenFile};
-use crate::host::{self, MOUNT_POINT};
+use crate::host::{self, HostId, MOUNT_POINT};
 use crate::inode::{Inode, InodeRef, OWN_DEVICE, SHARED_DEVICE, Stat};
 use crate::libc::{AT_FDCWD, O_CREAT, O_DIRECTORY, O_EXCL, O_TRUNC, S_IFDIR, S_IFMT, S_IFREG};
 use crate::{Errno, Result};
@@ -100,6 +100,15 @@ impl<'a> At<'a> {
             }
             Ok(OpenFile::open(inode, flags, None))
         })
+    }
+
+    /// The host that has an exclusive lock on this byte alone. It is for the checks, so it takes no
+    /// time and does not fail.
+    pub fn host_that_locks(self, byte: u64) -> Option<HostId> {
+        let inode = self.resolve().ok()?;
+        let inode = inode.borrow();
+        let mut in_force = inode.locks.iter().filter(|lock| lock.is_exclusive && !lock.is_lost());
+        in_force.find(|lock| lock.start == byte && lock.end == byte + 1).map(|lock| lock.host)
     }
 
     /// fstatat(2) with AT_EMPTY_PATH.

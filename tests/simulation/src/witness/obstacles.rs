@@ -1,13 +1,14 @@
 //! What may keep a request from being granted: a setting, other requests that leave no room, or a
 //! daemon in trouble that has the name.
 
-use kernel::host::LEASE_US;
+use kernel::host::{LEASE_US, MOUNT_POINT};
+use kernel::path::At;
 use kernel::thread::{NEVER, SECOND, now_us};
 
 use super::refusals::NEWS_US_MAX;
 use super::waits::POOL_TRY_US_MAX;
 use super::{Record, records};
-use crate::cluster::REPLY_US_MAX;
+use crate::cluster::{Node, REPLY_US_MAX};
 use crate::excuses::{self, Episode};
 use crate::members::{self, MEMBERS};
 use crate::moves::BENCH;
@@ -17,6 +18,10 @@ use crate::settings::{self, Key, may_be};
 
 /// Within this time the other daemons notice that one has died.
 const NOTICE_US_MAX: u64 = 5 * SECOND;
+
+/// The byte of a lock file that a daemon locks while it takes slots or members
+/// (src/daemon/storage/ranges.rs).
+const TURN_BYTE: u64 = 1 << 62;
 
 /// For how long a daemon keeps the file of a released lock, and then needs to delete it.
 fn linger_us() -> u64 {
@@ -75,10 +80,19 @@ impl Record {
             || self.node.is_troubled_since(since_us)
             || self.needs_common_file() && self.node.another_may_hang_since(since_us)
             || self.others(all).any(|other| other.may_be_kept_since(all, since_us))
+            || self.awaits_turn_of_hung_daemon(since_us)
             || self.may_meet_queued_request(all, since_us)
             || self.may_meet_misled_waiter(all, since_us)
             // docs/concepts/queue.md, "Limits": a waiter keeps its place during a lock delay.
             || rivals.iter().any(|other| other.is_waiting() && other.node.withholds_all_until_us() >= since_us.max(1))
+    }
+
+    /// Whether it wants slots or members, and another daemon hangs in the middle of taking some
+    /// (docs/concepts/safety.md, "When a daemon is in trouble").
+    fn awaits_turn_of_hung_daemon(&self, since_us: u64) -> bool {
+        let file = format!("{MOUNT_POINT}/{}.lck", self.part.name);
+        let taker = At::root(&file).host_that_locks(TURN_BYTE).map(Node);
+        matches!(self.part.mode, Mode::Slots(_) | Mode::Pool) && taker.is_some_and(|node| node.may_hang_since(since_us))
     }
 
     /// Whether its daemon's clock may have ended its own reservation, which still holds a rival
