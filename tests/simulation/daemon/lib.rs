@@ -62,3 +62,11 @@ pub fn main() -> u8 {
     let ran = daemon::process::run(clap::Parser::parse_from(std::env::args_os()));
     ran.inspect_err(|error| tracing::error!("{error}")).is_err().into()
 }
+
+/// Enters a user into the daemon's table of names. That table is a static, so all simulated daemons
+/// share it, and would wait for a lookup that a dead or frozen one has begun.
+pub fn look_up_user(name: &str) {
+    if let Ok(identity) = access::Identity::parse(&format!("unix:{name}")) {
+        identity.look_up_user();
+    }
+}

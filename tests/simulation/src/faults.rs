@@ -1,6 +1,6 @@
 //! Makes daemons stall, die, restart and hand over, and their file calls slow or fail.
 
-use kernel::host::LEASE_US;
+use kernel::host::{LEASE_US, USERS};
 use kernel::libc::{SIGTERM, SIGUSR2};
 use kernel::process::{self, Pid};
 use kernel::random::{one_in, pick, within};
@@ -15,6 +15,7 @@ use crate::trace;
 /// second fault has to be aimed at it: at the old process, or at the start of the next.
 pub(crate) fn inject() {
     sleep(within(0..8 * SECOND));
+    finish_lookups();
     let node = Node::any();
     let fault = pick(&plan().faults);
     let old = node.daemon();
@@ -27,6 +28,11 @@ pub(crate) fn inject() {
         sleep(within(0..pick(&[2 * MS, 15 * MS, 60 * MS])));
         inject_briefly(node, pick(&plan().faults));
     }
+}
+
+/// Call it before a fault at a random moment, which could interrupt the lookup of a user.
+pub(crate) fn finish_lookups() {
+    USERS.into_iter().for_each(sim_daemon::look_up_user);
 }
 
 fn inject_briefly(node: Node, fault: Fault) {

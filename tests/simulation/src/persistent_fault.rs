@@ -24,6 +24,7 @@ pub(crate) fn duration_us() -> u64 {
 pub(crate) fn play(fault: Fault) {
     let check_us = now_us() + duration_us();
     sleep(within(0..8 * SECOND));
+    faults::finish_lookups();
     let sick = Node::any();
     let lasts_us = check_us + CHECK_US_MAX - now_us();
     thread::spawn(thread::pid(), "lasting fault", move || faults::inject_for(sick, fault, lasts_us));
