@@ -92,7 +92,8 @@ impl Record {
     fn awaits_turn_of_hung_daemon(&self, since_us: u64) -> bool {
         let file = format!("{MOUNT_POINT}/{}.lck", self.part.name);
         let taker = At::root(&file).host_that_locks(TURN_BYTE).map(Node);
-        matches!(self.part.mode, Mode::Slots(_) | Mode::Pool) && taker.is_some_and(|node| node.may_hang_since(since_us))
+        let is_other_and_hangs = |node: Node| node != self.node && node.may_hang_since(since_us);
+        matches!(self.part.mode, Mode::Slots(_) | Mode::Pool) && taker.is_some_and(is_other_and_hangs)
     }
 
     /// Whether its daemon's clock may have ended its own reservation, which still holds a rival

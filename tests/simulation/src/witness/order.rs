@@ -120,10 +120,12 @@ impl Record {
             writer.node == self.node
                 && writer.part.mode != Mode::Shared
                 && writer.request.priority <= self.request.priority
+                && writer.request.wait_ms.is_none()
                 && writer.may_be_there_since(self.asked_us)
                 && (writer.id == waiter.id || writer.may_be_ahead_of(waiter, all))
         };
         self.part.mode == Mode::Shared
+            && self.request.wait_ms.is_none()
             && is_outer_here
             && self.others(all).any(may_be_passed)
             && cycles::may_be_on_cycle(self, all)
