@@ -11,11 +11,16 @@ use distrilock_testing::eventually;
 use crate::report::Report;
 
 /// `$1` is the file of the events, `$2` says which job this is. Every SIGTERM is noted.
+///
+/// The job waits for one long `sleep`, because five jobs that poll take all the time of an emulated
+/// machine. It polls only if the signal reaches that `sleep` before the shell.
 const SCRIPT: &str = r#"events=$1
 note() { read -r time _ </proc/uptime; echo "$1 $time" >>"$events"; }
 if [ "$2" = next ]; then note next; exit; fi
+sleep 3600 &
 trap 'note term; stops=yes' TERM
 note begins
+wait
 until [ "$stops" ]; do sleep 0.1 & wait; done
 (trap '' TERM; exec sleep 3) &
 until wait; do :; done
@@ -86,9 +91,10 @@ impl Jobs {
     #[track_caller]
     pub(crate) fn judge(&self, report: &Report, what: &str) {
         self.await_event("next");
-        let words: Vec<String> = self.events().into_iter().map(|(word, _)| word).collect();
+        let events = self.events();
+        let words: Vec<&str> = events.iter().map(|(word, _)| word.as_str()).collect();
         let check = format!("{what}: the job gets one TERM, and ends before the next one starts");
-        report.check(&check, words == IN_TURN, words.join(" "));
+        report.check(&check, words == IN_TURN, format!("{events:?}"));
         if let [_, Some(mishap), Some(term), Some(ends), Some(next)] = IN_TURN.map(|event| self.time_of(event)) {
             let (told, ended, gap) = (term - mishap, ends - mishap, next - ends);
             report.figure(what, format!("TERM after {told:.2} s, ended after {ended:.2} s, then a gap of {gap:.2} s"));
