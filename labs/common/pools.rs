@@ -153,8 +153,10 @@ fn home(host: &Host) -> PathBuf {
 
 fn shell(host: &Host, node: &Node, block: &str, log: &Path) -> Child {
     let output = || File::options().create(true).append(true).open(log).expect("memory is left");
-    let mut command = host.command("sh");
-    command.args(["-e", "-c", &format!("cd {}\n{block}", home(host).display())]);
+    // Both hosts and the server share the processors. If those are emulated, ten commands that
+    // start at once can keep a daemon from reading the boards in the time for which `ls` waits.
+    let mut command = host.command("nice");
+    command.args(["-n", "19", "sh", "-e", "-c", &format!("cd {}\n{block}", home(host).display())]);
     command.env("PATH", format!("{PROGRAMS}:/usr/bin:/bin")).env("DISTRILOCK_SERVER", &node.address);
     command.stdout(output()).stderr(output()).spawn().expect("nsenter is there")
 }
