@@ -16,6 +16,7 @@ use crate::emulated_hosts::{CEPHFS, HEADS, KERNEL, commands};
 use crate::fighters::fighters;
 use crate::heads;
 use crate::hosts::{FUSE, Host, Node, Server, Way, answered, sh, timing};
+use crate::jobs::KILL_AFTER_SECONDS;
 use crate::partition::{Rival, Watch, server_restart, works_again};
 use crate::recovery;
 use crate::report::Report;
@@ -37,7 +38,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "contention", ways: ALL, run: contention },
     Scenario { name: "order", ways: ALL, run: crate::order::of_all_hosts },
     Scenario { name: "work", ways: ALL, run: crate::delay::jobs_take_turns },
-    Scenario { name: "crash", ways: ALL, run: crate::delay::killed_with_keeper },
+    Scenario { name: "crash", ways: ALL, run: crash },
     Scenario { name: "pools", ways: &[FUSE], run: crate::pools::follow },
     Scenario { name: "race", ways: ITSELF, run: crate::delay::killed_under_a_rival },
     Scenario { name: "deletion", ways: ALL, run: deletion },
@@ -58,6 +59,10 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario { name: "takeover", ways: ITSELF, run: takeover },
     Scenario { name: "unlink", ways: ITSELF, run: crate::unlink::in_flight },
 ];
+
+fn crash(server: &Server, report: &Report) {
+    crate::delay::killed_with_keeper(server, report, KILL_AFTER_SECONDS);
+}
 
 /// These take most of a minute each, so the quick set with ceph-fuse leaves them out.
 pub(crate) const BY_NAME_WITH_FUSE: [&str; 2] = ["takeover", "unlink"];

@@ -58,7 +58,7 @@ const CLOSED_MAX: Duration = Duration::from_secs(45 + 10);
 
 /// A daemon dies with its keeper, as in a container that is killed. The next holders of its names
 /// wait, at another host and at its successor, and no other name does.
-pub(crate) fn killed_with_keeper(server: &Server, report: &Report) {
+pub(crate) fn killed_with_keeper(server: &Server, report: &Report, kill_after_seconds: u64) {
     let [a, b] = server.hosts("crash", ["xa", "xb"]);
     let (mut node, other) = (a.daemon(report, &[]), b.daemon(report, &[]));
     let pool = json!({"do": "set", "name": "member", "members": [{"name": "rig"}]});
@@ -73,7 +73,8 @@ pub(crate) fn killed_with_keeper(server: &Server, report: &Report) {
         start(host, node, &arguments, report)
     };
     let begin = |lock: &str, options: &str| {
-        let jobs = Jobs::new(lock, Path::new(SCRATCH), SCRATCH);
+        let mut jobs = Jobs::new(lock, Path::new(SCRATCH), SCRATCH);
+        jobs.kill_after_seconds = kill_after_seconds;
         let first = run(&a, &node, jobs.first(), options);
         jobs.await_event("begins");
         (jobs, first)

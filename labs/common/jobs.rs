@@ -30,12 +30,17 @@ note ends
 /// The events if all is well.
 const IN_TURN: [&str; 5] = ["begins", "mishap", "term", "ends", "next"];
 
+/// The usual `--kill-after`. A busy machine adds to the job's three seconds.
+pub(crate) const KILL_AFTER_SECONDS: u64 = 8;
+
 /// Two jobs under one lock.
 pub(crate) struct Jobs {
     lock: String,
     events: PathBuf,
     /// The directory of the script and the events, as the hosts see it.
     on_hosts: String,
+    /// The `--kill-after` of both runs.
+    pub(crate) kill_after_seconds: u64,
 }
 
 impl Jobs {
@@ -44,7 +49,7 @@ impl Jobs {
         fs::write(folder.join(format!("{lock}.sh")), SCRIPT)
             .and_then(|()| fs::write(&events, ""))
             .expect("there is room");
-        Self { lock: lock.to_owned(), events, on_hosts: on_hosts.to_owned() }
+        Self { lock: lock.to_owned(), events, on_hosts: on_hosts.to_owned(), kill_after_seconds: KILL_AFTER_SECONDS }
     }
 
     /// The arguments of `distrilock` for the job that holds the lock.
@@ -58,9 +63,9 @@ impl Jobs {
     }
 
     fn arguments(&self, job: &str) -> Vec<String> {
-        let Self { lock, on_hosts, .. } = self;
-        // A busy machine adds to the three seconds.
-        let line = format!("run --kill-after 8s --retry 1m {lock} -- sh {on_hosts}/{lock}.sh {on_hosts}/{lock}.events");
+        let Self { lock, on_hosts, kill_after_seconds, .. } = self;
+        let command = format!("sh {on_hosts}/{lock}.sh {on_hosts}/{lock}.events");
+        let line = format!("run --kill-after {kill_after_seconds}s --retry 1m {lock} -- {command}");
         line.split(' ').chain([job]).map(str::to_owned).collect()
     }
 

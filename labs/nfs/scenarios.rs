@@ -102,8 +102,11 @@ fn records(server: &Server, report: &Report) {
 }
 
 fn crash(server: &Server, report: &Report) {
+    // Five jobs stop at once while a daemon starts. On an emulated machine with half a core, they
+    // need more than the usual time.
+    let kill_after_seconds = 15;
     server.with_lease(60, || {
-        delay::killed_with_keeper(server, report);
+        delay::killed_with_keeper(server, report, kill_after_seconds);
         delay::killed_under_a_rival(server, report);
     });
 }
