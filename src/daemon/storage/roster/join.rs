@@ -77,18 +77,21 @@ fn rejoin(lock_dir: &LockDirectory) -> io::Result<()> {
     roster.alone_until_ms.store(0, Ordering::SeqCst);
 
     let mut own = locked(&roster.own);
-    // The old descriptor is closed first: closing it later would drop the new liveness lock.
-    if let Some(old) = open.take()
-        && let Some(index) = old.index
-    {
-        // On NFS, a lost lock spoils all I/O until it is unlocked. If this fails, closing the file
-        // is all that is left to do.
-        let _ = old.table.unlock(index);
-    }
+    let table = match open.take() {
+        // Closing the table would drop the liveness lock for a moment, in which other daemons would
+        // take this one for dead and withhold its names.
+        Some(old) if is_liveness_lock_proven(lock_dir, &old, &own) => Ok(OpenTable { index: None, ..old }),
+        Some(old) => {
+            // The old descriptor is closed first: closing it later would drop the new lock.
+            close_table(old);
+            open_table(lock_dir)
+        }
+        None => open_table(lock_dir),
+    };
     own.written = None;
     own.file = None;
 
-    let joined = match open_table(lock_dir) {
+    let joined = match table {
         Ok(table) => register(lock_dir, open.insert(table), &mut own),
         Err(error) => Err(error),
     };
@@ -101,6 +104,35 @@ fn rejoin(lock_dir: &LockDirectory) -> io::Result<()> {
     }
     roster.opened_in.store(opened_in, Ordering::SeqCst);
     Ok(())
+}
+
+/// Returns whether the file server still has this daemon's liveness lock and record, although the
+/// lease has begun a new epoch. That is usual after a lost lease: the daemon joins again at once,
+/// and each lock file that it finds lost later starts another epoch.
+fn is_liveness_lock_proven(lock_dir: &LockDirectory, open: &OpenTable, own: &Registration) -> bool {
+    let Some(network) = lock_dir.network() else {
+        return false;
+    };
+    let Some(written) = &own.written else {
+        return false;
+    };
+    let is_rejoin_requested = lock_dir.roster.opened_in.load(Ordering::SeqCst) == 0;
+    if is_rejoin_requested || network.is_in_doubt() {
+        return false;
+    }
+    // On CephFS the test asks the server. On NFS the kernel answers it, but the read then fails if
+    // the lock is lost. The record also shows that the lock is not that of a later daemon.
+    let is_locked = open.table.is_alive(written.index).unwrap_or(false);
+    is_locked && open.table.record(written.index).is_ok_and(|record| record == written.record)
+}
+
+fn close_table(open: OpenTable) {
+    if let Some(index) = open.index {
+        // On NFS, a lost lock spoils all I/O until it is unlocked. If this fails, closing the file
+        // is all that is left to do.
+        let _ = open.table.unlock(index);
+    }
+    drop(open);
 }
 
 /// Returns whether an error from opening the roster means that there is none which this daemon
@@ -255,9 +287,70 @@ fn write_departure(table: &Table, index: usize) -> io::Result<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::{self, File};
+    use std::thread;
+
     use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 
     use super::*;
+    use crate::base::clock;
+    use crate::daemon::storage::network::Network;
+    use crate::daemon::storage::network::lease::Lease;
+
+    /// Joins the roster of a directory that counts as one on NFS.
+    fn joined_with_lease(directory: &tempfile::TempDir) -> LockDirectory {
+        let lock_dir = LockDirectory::with_lease(directory.path().into());
+        join(&lock_dir, Millis(5000), Millis(5000));
+        assert_eq!(locked(&lock_dir.roster.own).written.as_ref().unwrap().index, 0);
+        lock_dir
+    }
+
+    fn lease(lock_dir: &LockDirectory) -> &Lease {
+        lock_dir.network().and_then(Network::lease).unwrap()
+    }
+
+    /// After a lost lease, each lock file that turns out to be lost starts another epoch.
+    #[test]
+    fn a_daemon_that_still_has_its_lock_never_looks_dead() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock_dir = joined_with_lease(&directory);
+        let of_peer = Table(SharedFile(File::open(lock_dir.dir.path.join(ROSTER)).unwrap()));
+        thread::scope(|scope| {
+            let joining = scope.spawn(|| {
+                for _ in 0..300 {
+                    let former_id = of_peer.record(0).unwrap().id;
+                    lease(&lock_dir).start_new_epoch();
+                    ensure_joined(&lock_dir).unwrap();
+                    assert_ne!(of_peer.record(0).unwrap().id, former_id);
+                }
+            });
+            while !joining.is_finished() {
+                assert!(of_peer.is_alive(0).unwrap());
+            }
+        });
+        assert_eq!(of_peer.entries().unwrap().len(), 1);
+    }
+
+    /// The table is deleted first, so it exists afterwards only if it was opened again.
+    #[test]
+    fn the_table_is_opened_again_unless_its_lock_is_proven() {
+        fn is_opened_again_after(mishap: impl FnOnce(&LockDirectory, &Table)) -> bool {
+            let directory = tempfile::tempdir().unwrap();
+            let lock_dir = joined_with_lease(&directory);
+            let path = lock_dir.dir.path.join(ROSTER);
+            fs::remove_file(&path).unwrap();
+            mishap(&lock_dir, &lock_dir.roster.table().as_ref().unwrap().table);
+            lease(&lock_dir).start_new_epoch();
+            ensure_joined(&lock_dir).unwrap();
+            path.exists()
+        }
+
+        assert!(!is_opened_again_after(|_, _| ()));
+        assert!(is_opened_again_after(|_, table| table.unlock(0).unwrap()));
+        assert!(is_opened_again_after(|_, table| table.write_record(0, Record::default()).unwrap()));
+        assert!(is_opened_again_after(|lock_dir, _| lock_dir.roster.request_rejoin()));
+        assert!(is_opened_again_after(|lock_dir, _| lease(lock_dir).doubt_until(clock::now() + Millis(3_600_000))));
+    }
 
     /// A table that refuses writes ends the join where a kill may end it: before the record.
     #[test]
