@@ -67,7 +67,8 @@ pub(crate) const HISTORY_EVENT_BYTES_MAX: usize = 56 * 1024;
 
 /// For how long the holds of a segment that was closed because it was full, or for a restart, count
 /// as going on, in milliseconds. That is enough for a restart and for the first write to the next
-/// segment. A new pause that the reading daemon's settings lack counts as going on for as long.
+/// segment. A new pause that the reading daemon's settings lack counts as going on for as long,
+/// and an empty segment as one that is being created.
 pub(crate) const HISTORY_CONTINUED_MS: u64 = 30_000;
 
 /// Queries of the history that wait in a daemon.

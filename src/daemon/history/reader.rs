@@ -67,8 +67,11 @@ impl FoundSegment {
         if segment.is_off {
             gaps.push(gap(self.listed.started_ms, GapCause::Off));
         }
+        // A daemon locks a segment after it has created it, so a new one can be empty and unlocked.
+        let is_new = now_ms.abs_diff(self.listed.written_ms) < HISTORY_CONTINUED_MS;
+        let is_emptied = self.listed.bytes == 0 && !is_new;
         // While a segment is locked, its last line may just be in the middle of a write.
-        let is_cut = !self.is_locked && (segment.is_torn || self.listed.bytes == 0);
+        let is_cut = !self.is_locked && (segment.is_torn || is_emptied);
         if segment.is_damaged || is_cut {
             gaps.push(gap(self.listed.started_ms, GapCause::Damaged));
         }

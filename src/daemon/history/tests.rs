@@ -222,8 +222,20 @@ fn damage_costs_its_lines() {
         assert!(!page.events.is_empty() && page.incomplete[0].contains("damaged"), "{position}: {page:?}");
         fs::write(&path, &whole[..position]).unwrap();
         let is_whole = whole[..position].ends_with(b"\n");
-        assert_eq!(site.all().incomplete.is_empty(), is_whole, "{position}");
+        let later_ms = if position == 0 { 2 * HISTORY_CONTINUED_MS } else { 0 };
+        let page = site.pages(HistoryQuery::default(), usize::MAX, later_ms).remove(0);
+        assert_eq!(page.incomplete.is_empty(), is_whole, "{position}");
     }
+}
+
+/// Another daemon has created the file, and has not locked it yet.
+#[test]
+fn a_segment_that_is_being_created_is_not_damaged() {
+    let site = Site::new();
+    site.write(&[], Closing::Stop);
+    let created = site.segments().remove(0).with_file_name(format!("{}-new", site.began_ms));
+    fs::write(created, "").unwrap();
+    assert_eq!(site.all().incomplete, Vec::<String>::new());
 }
 
 /// The largest hold, with the longest names, is stored whole in lines that release 0.4 can read. A
